@@ -10,7 +10,7 @@ use crate::mutation::{Bin, Mutation};
 use crate::mutations_of;
 use crate::types::entry::HeaderValue;
 
-/// The mutation that makes this change.
+/// Returns the mutation that applies `edit` at `place` in the document of `key`.
 pub(crate) fn mutation_of<'a>(key: &'a [u8], place: &'a Place, edit: &'a Edit<'_>) -> Mutation<'a> {
     let key = key.into();
     let place = place.as_str().as_bytes().into();
@@ -29,7 +29,7 @@ pub(crate) fn mutation_of<'a>(key: &'a [u8], place: &'a Place, edit: &'a Edit<'_
     }
 }
 
-/// The reverse of [`mutation_of`]. `None` if a text is not valid.
+/// The reverse of [`mutation_of`]. Returns `None` if a text in the mutation cannot be parsed.
 fn change_of(mutation: &Mutation<'_>) -> Option<(Place, Edit<'static>)> {
     let text = |bytes: &[u8]| Text::parse_stored(bytes).ok().map(Cow::Owned);
     let (place, edit) = match mutation {

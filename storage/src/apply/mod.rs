@@ -1,7 +1,8 @@
 //! Applies mutations to a keyspace. Commands, replay and replicas all change data here, with three
 //! exceptions:
 //! * the slot applies `SwapDatabases` and `Move`, because they concern two keyspaces;
-//! * `Keyspace::detach` takes a value away just before a mutation replaces it, for a copy of the slot;
+//! * `Keyspace::detach` removes a value just before a mutation replaces it, so that a running copy of the
+//!   slot can keep the value;
 //! * a value that is renamed into another slot moves by reference (`slots/moved_values.rs`).
 //!
 //! Loading a slot snapshot fills a keyspace without mutations. Applying is deterministic: the same mutation
@@ -26,7 +27,7 @@ use crate::types::value_format;
 use crate::types::{Hash, List, Set, SortedSet, StringRef, ValueRef};
 pub use outcome::{Applied, ApplyError};
 
-/// Changes the collection of the given type at a key. A missing key is created only with `$create`.
+/// Changes the collection of the given type at a key. A missing key is created only if `$create` is true.
 macro_rules! change {
     ($keys:expr, $key:expr, $type:ident, $create:expr, $what:literal, |$collection:ident| $change:expr) => {
         $keys.change_value($key, $create, |value| match value {

@@ -9,7 +9,7 @@ use crate::types::value_format::ValueFault;
 pub struct Applied {
     /// Number of keys, fields, elements or members that changed; 0 when the mutation had no effect.
     pub changed: usize,
-    /// How many of the changed ones are new.
+    /// How many of the changed items did not exist before.
     pub added: usize,
 }
 
@@ -40,7 +40,7 @@ pub enum ApplyError {
     /// A score is NaN.
     #[error("the mutation {0} contains a score that is not a number")]
     Score(&'static str),
-    /// A text is not JSON, or the document has no such place.
+    /// A text is not valid JSON, or the path does not exist in the document.
     #[error("the mutation {0} cannot be applied to the key's JSON document")]
     Document(&'static str),
     /// The value cannot be read.
@@ -52,7 +52,8 @@ pub enum ApplyError {
 }
 
 impl ApplyError {
-    /// Whether the mutation is valid, and only needs newer formats.
+    /// Whether the mutation is valid, and was refused only because it needs newer formats than this node
+    /// supports or has enabled.
     pub fn is_newer(&self) -> bool {
         matches!(self, Self::Value(ValueFault::Unknown { .. }) | Self::UpgradeUnfinished(_))
     }

@@ -92,7 +92,7 @@ pub fn load_all(
     load_some(manifest, |_| true, threads, visitor)
 }
 
-/// As [`load_all`], for the slots that `is_wanted` chooses.
+/// Like [`load_all`], but loads only the slots for which `is_wanted` returns true.
 pub(crate) fn load_some(
     manifest: &Manifest,
     is_wanted: impl Fn(SlotId) -> bool,

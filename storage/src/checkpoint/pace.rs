@@ -1,29 +1,29 @@
 //! Limits how much a checkpoint pass delays commands. The pass works for a few hundred microseconds and then
 //! pauses for a multiple of that time. So if it shares a processor core with clients' commands, it occupies
 //! that core only briefly. When the log grows faster than the pass proceeds, the pass stops pausing, because
-//! it must finish before the log has grown by as much as the pass will release.
+//! it must finish before more log has been added than the checkpoint allows to be deleted.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::platform::{clock, threads};
 
-/// Processor time between two rests. The pass delays a request by about this long, unless the scheduler keeps
-/// the pass running.
+/// Processor time for which a checkpoint works between two pauses. The checkpoint delays a request by about
+/// this long, unless the scheduler keeps the checkpoint's thread running.
 const WORK_US: u64 = 200;
 /// The length of a pause, as a multiple of the time worked. This gives a pass a quarter of a core.
 const REST_PER_WORK: u64 = 3;
-/// The longest single rest, however long the work before it took.
+/// The maximum length of one pause, no matter how long the work before it took.
 const REST_US_MAX: u64 = 20_000;
 
-/// Setting that all passes of a checkpointer share.
+/// Whether checkpoint passes pause for commands. All passes of a checkpointer share this setting.
 #[derive(Default, Debug)]
 pub struct Pace {
     at_full_speed: AtomicBool,
 }
 
 impl Pace {
-    /// Makes passes run without rests from now on, because the node is stopping: it serves no clients, and
+    /// Makes passes run without pauses from now on, because the node is stopping: it serves no clients, and
     /// the shutdown waits for the pass.
     pub fn run_at_full_speed(&self) {
         self.at_full_speed.store(true, Ordering::Relaxed);
@@ -50,7 +50,7 @@ impl PassRate {
     /// Whether, at the present rates, the log would exceed its limit before the pass ends.
     fn is_behind(&self) -> bool {
         let (done, all) = self.slots;
-        // Starts with a credit of 1/64 of the slots, because the first slots say little about the rate.
+        // Count an extra 1/64 of the slots as done, because the first few slots say little about the rate.
         let done = done + all / 64 + 1;
         u128::from(self.log_growth) * u128::from(all) > u128::from(self.log_growth_max) * u128::from(done)
     }
@@ -67,7 +67,8 @@ impl<'p> PassThrottle<'p> {
         Self { pace, worked_from_us: clock::thread_cpu_us() }
     }
 
-    /// Rests when enough time was worked. Call this often, and with no lock held.
+    /// Pauses if the checkpoint has worked long enough since its last pause. Call this often, and with no
+    /// lock held.
     pub(crate) fn rest_if_due(&mut self, rate: impl FnOnce() -> PassRate) {
         if !threads::are_real() {
             return threads::yield_in_simulation();

@@ -86,10 +86,8 @@ impl SlotSnapshotReceiver {
             outcome => {
                 let of = self.decoder.stamp().map(SlotSnapshotStamp::of);
                 self.abandon_snapshot();
-                let source = outcome.err().unwrap_or(SlotSnapshotError::Order(
-                    "unexpected bytes follow \
-                 the chunk",
-                ));
+                let source =
+                    outcome.err().unwrap_or(SlotSnapshotError::Order("unexpected bytes follow the chunk"));
                 return Err(ReceiveError::Chunk { of, source });
             }
         };

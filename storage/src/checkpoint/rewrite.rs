@@ -1,6 +1,6 @@
-//! Compacts snapshot files that hold mostly superseded slot snapshots. The snapshots that are still the
-//! newest of their slots are copied byte for byte into new files, and the old files are removed. Compaction
-//! runs at the end of a checkpoint pass, never during one.
+//! Compacts snapshot files that hold mostly outdated slot snapshots. The snapshots that are still the newest
+//! of their slots are copied byte for byte into new files, and the old files are removed. Compaction runs at
+//! the end of a checkpoint pass, never during one.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ pub(crate) fn rewrite(manifest: &Manifest, chosen: &[u64], file_size: u64) -> Re
     Ok(chosen.len() as u64)
 }
 
-/// Moves as many of `rows` as one file takes, and returns their number.
+/// Copies as many of the slot snapshots in `rows` as fit into one new file, and returns their number.
 fn move_some(
     manifest: &Manifest,
     rows: &[(SlotSnapshotOf, SlotSnapshotRow)],

@@ -152,7 +152,7 @@ impl SlotSnapshotRow {
         if is_it {
             Ok(())
         } else {
-            Err(SlotSnapshotError::Order("the manifest lists a different slot snapshot at this offset"))
+            Err(SlotSnapshotError::Order("the manifest lists another slot snapshot at this offset"))
         }
     }
 }
@@ -215,8 +215,8 @@ impl SlotSnapshotFileWriter {
         header[NODE].copy_from_slice(&node.0);
         let crc = crc32fast::hash(&header[..CRC.start]);
         header[CRC].copy_from_slice(&crc.to_le_bytes());
-        // Allocated once. The extra half holds the slot snapshot that takes the buffer past `WRITE_SIZE`,
-        // unless that snapshot is large.
+        // The buffer is allocated only once. It is 50% larger than `WRITE_SIZE`, so that the slot snapshot
+        // that crosses this limit still fits, unless that snapshot is large.
         let mut buffer = Vec::with_capacity(WRITE_SIZE + WRITE_SIZE / 2);
         buffer.extend_from_slice(&header);
         Ok(Self {

@@ -21,8 +21,8 @@ use crate::types::value_format;
 pub(crate) const COPY_WHOLE_BYTES: usize = 128 << 10;
 /// A larger slot is copied in steps of this many bytes; its lock is released between the steps.
 pub(crate) const COPY_STEP_BYTES: usize = 64 << 10;
-/// A slot snapshot is restarted at most this many times so that a command need not save old data for the
-/// snapshot. The limit keeps the snapshot from starving.
+/// When a command would have to save old data for a running slot snapshot, the snapshot may be restarted
+/// instead, but at most this many times. The limit ensures that the snapshot finishes.
 const GIVING_WAY_MAX: u32 = 2;
 
 /// Makes snapshots of slots.
@@ -33,7 +33,7 @@ pub(crate) struct SlotSnapshots<'s> {
     pub(crate) epoch: &'s dyn Fn() -> Epoch,
 }
 
-/// Ends the copy when it goes out of scope, also when the copy is incomplete.
+/// A guard that ends the copying of a slot when it is dropped, even if the copy is incomplete.
 struct EndCopy<'s>(&'s Slots, SlotId, CopyNumber);
 
 impl Drop for EndCopy<'_> {
@@ -113,13 +113,13 @@ impl SlotSnapshots<'_> {
                         snapshot.begin_entry(key, expiry_ms, value.len(), is_more);
                         match value {
                             Cow::Borrowed(small) => snapshot.extend(small),
-                            // An owned value is always the last thing that a step emits.
+                            // A step of the copy emits an owned value only as its last output.
                             Cow::Owned(bytes) => part = bytes,
                         }
                     })
                 });
-                // The slot has lost many or all of its data in the meantime, which ended the copy. So begin
-                // again.
+                // Many or all of the slot's keys were removed in the meantime, which aborted the copy. So
+                // restart the snapshot.
                 let Some(Stepped { is_done, .. }) = stepped else { break };
                 store_part(part, snapshot, store)?;
                 if is_done {
@@ -130,8 +130,8 @@ impl SlotSnapshots<'_> {
     }
 }
 
-/// Ends the slot snapshot's last entry with `part`. If the part holds a huge element, its memory is released
-/// piece by piece as it is stored.
+/// Appends `part` of a value to the slot snapshot's last entry, which completes the entry. If `part` contains
+/// a huge element, its memory is freed gradually while it is stored.
 fn store_part<E>(
     mut part: Vec<u8>,
     snapshot: &mut SlotSnapshotBuilder,

@@ -31,7 +31,7 @@ use holdfast_ids::{BootId, FormatLevel, Incarnation, Lsn, NEEDS_NEWER, NodeId, S
 use crate::platform::files;
 
 const HEADER_SIZE: usize = 232;
-/// At most this many earlier starts are kept.
+/// The header stores the incarnations of at most this many earlier starts of the node.
 const EARLIER_STARTS: usize = 15;
 
 const MAGIC: [u8; 8] = *b"HFNODE\0\0";
@@ -73,7 +73,7 @@ pub struct Identity {
     /// its node has caught up after a power cut, and the next start must still see that the log may lack its
     /// end.
     pub boot: BootId,
-    /// The lowest number of a valid slot snapshot file.
+    /// Slot snapshot files with a number below this one are invalid.
     pub snapshots_from: u64,
     /// Every record of the shard's log below this LSN is in the slot snapshot files.
     pub covered_lsn: Lsn,
@@ -119,8 +119,8 @@ impl SlotSnapshotTally {
     }
 }
 
-/// The incarnations before the current one. They prove to the cluster that the directory is not a copy from
-/// before the node's last start.
+/// The incarnations (numbers of the node's starts) before the current one. They prove to the cluster that the
+/// directory is not an old copy from before the node's last start.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct EarlierStarts([Incarnation; EARLIER_STARTS]);
 
@@ -130,7 +130,7 @@ impl EarlierStarts {
         Self::default().with(start)
     }
 
-    /// A list that begins with `oldest`, and also has those starts of this list that are later than `oldest`.
+    /// Returns a list that contains `oldest`, and the incarnations of this list that are later than `oldest`.
     pub(super) fn since(self, oldest: Incarnation) -> Self {
         self.0.into_iter().rev().filter(|start| *start > oldest).fold(Self::only(oldest), Self::with)
     }
@@ -155,7 +155,7 @@ impl EarlierStarts {
 /// Why a data directory cannot be used. The directory is unchanged, unless the error is [`DataDirError::Io`].
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Another process uses it.
+    /// Another process is using the directory.
     #[error(
         "data directory {path} is in use by process {pid}: stop that process first, or give this node a directory of its own"
     )]
@@ -206,7 +206,7 @@ pub enum DataDirError {
         /// The subdirectory that holds data.
         found: PathBuf,
     },
-    /// The directory is new to holdfast and holds data of Redis.
+    /// Holdfast has not used the directory before, and it contains Redis's data files.
     #[error(
         "{found} is a Redis data file, which holdfast does not load at startup; refusing to start empty in the same directory. Give this node another `dir`"
     )]

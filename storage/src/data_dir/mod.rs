@@ -14,7 +14,7 @@
 //! FORKED       only after a fork of the cluster's history, until an operator deletes it: see `note_fork`
 //! ```
 //!
-//! Every start takes a higher incarnation before it does anything else.
+//! At every start, the node first increases its incarnation, which is the number of that start.
 
 /// FORMAT: the header, which names node and shard.
 mod header;
@@ -49,10 +49,10 @@ const LOCK_PERIOD: Duration = Duration::from_millis(25);
 /// deletes the logs' dispensable files, such as the reserve that the logs keep for a full disk.
 const START_BYTES: u64 = 4 << 20;
 
-/// Replaces the boot id when the node has stopped with everything on its disk. The log is then complete
-/// whatever the machine's next boot is.
+/// Stored in place of the boot id when the node has stopped with everything on its disk. The log is then
+/// complete even if the machine reboots.
 const STOPPED: BootId = BootId([0xff; 16]);
-/// Replaces the boot id from the time when the log is discarded until the log is complete again.
+/// Stored in place of the boot id from the time when the log is discarded until the log is complete again.
 const EMPTIED: BootId = BootId([0xfe; 16]);
 
 const LOCK_FILE: &str = "LOCK";
@@ -62,8 +62,8 @@ const STATE: &str = "state";
 const METADATA: &str = "metadata";
 const FORK_FILE: &str = "FORKED";
 const FORK_TEXT: &str = "\
-The history of this node's cluster has forked, and the cluster has continued without the part of the history that this \
- node knew.
+The history of this node's cluster has forked.
+The cluster has continued without a part of the history that this node knew.
 Some acknowledged writes may now exist only in the directories wal/quarantine and quarantine.
 Nothing is removed from these directories while this file exists.
 `holdfast wal dump` shows those writes, and `holdfast restore --quarantine` brings them back.
@@ -88,8 +88,8 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens the directory for this process alone, creates it when it is missing, and takes the next
-    /// incarnation, durably.
+    /// Opens the directory for this process alone, and creates it if it is missing. Durably increases the
+    /// node's incarnation (the number of its start).
     ///
     /// # Errors
     /// When the directory is in use, damaged, of a newer version, or belongs to another node than `expected`.
@@ -114,7 +114,8 @@ impl DataDir {
         for name in [WAL, SNAPSHOTS, METADATA, QUARANTINE] {
             let path = root.join(name);
             files::create_dir_all(&path).map_err(io_error("create", &path))?;
-            // A copy of the directory may have other permissions. `root` may be shared, as `.` or `/tmp` is.
+            // Restrict the permissions at every start, because a copied directory may have other ones. `root`
+            // is left alone, because it may be shared, like `.` or `/tmp`.
             if let Err(error) = files::make_private(&path) {
                 tracing::warn!(%error, path = %path.display(), "other users of this machine may be able to read this directory");
             }
@@ -135,7 +136,8 @@ impl DataDir {
                 has_log: false,
                 synced: false,
                 snapshots: SlotSnapshotTally::default(),
-                // The node may be about to join a cluster whose upgrade is not finished.
+                // Begin with the lowest format level, because the node may join a cluster whose upgrade is
+                // not finished.
                 format_level: FormatLevel::FIRST,
             },
         };
@@ -196,8 +198,8 @@ impl DataDir {
         })
     }
 
-    /// Opens the directory for this process alone while its node does not run, to read or change what is in
-    /// it. Takes the lock but no incarnation, and creates nothing.
+    /// Opens the directory of a stopped node for this process alone, to read or change its contents. Takes
+    /// the lock, but does not increase the node's incarnation, and creates nothing.
     ///
     /// # Errors
     /// When the header is missing or cannot be read, or the directory is in use.
@@ -274,13 +276,13 @@ impl DataDir {
         self.previous.is_none()
     }
 
-    /// The machine's current boot.
+    /// The id of the machine's current boot.
     pub fn boot(&self) -> BootId {
         self.boot
     }
 
-    /// Whether the machine is still in the boot in which the log was last known to be complete. The page
-    /// cache has then survived, so the log is still complete.
+    /// Whether the machine has not rebooted since the log was last known to be complete. The page cache has
+    /// then survived, so the log is still complete.
     pub fn is_same_boot(&self) -> bool {
         let is_same = |previous: Identity| previous.boot == self.boot;
         self.previous.is_some_and(|previous| is_same(previous) || sabotage::is_on(Switch::BootIdIgnored))
@@ -340,8 +342,8 @@ impl DataDir {
         let next = later_start(recorded.max(self.identity().incarnation))?;
         self.log_is_complete.store(false, Ordering::Release);
         self.change(|identity| {
-            // A member that is itself behind may have accepted the incarnation that ends here. That member
-            // must accept the next incarnation, too.
+            // A member with outdated knowledge of the cluster may have accepted the node's current
+            // incarnation. Keep that incarnation in the list, so that the member accepts the next one too.
             identity.earlier = identity.earlier.with(identity.incarnation).since(recorded);
             identity.incarnation = next;
             identity.outdated = !identity.incomplete;
@@ -370,7 +372,7 @@ impl DataDir {
         write().map_err(io_error("write", &path))
     }
 
-    /// Takes a new incarnation, durably, as a restart does.
+    /// Durably increases the node's incarnation (the number of its start), as a restart does.
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -464,8 +466,8 @@ impl DataDir {
         })
     }
 
-    /// Notes that the log may lack its end, whatever the machine's boot is, until
-    /// [`DataDir::mark_log_complete`].
+    /// Notes that the log may lack its last records, even if the machine has not rebooted. The note stays
+    /// until [`DataDir::mark_log_complete`] is called.
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -590,8 +592,8 @@ fn lock(root: &Path) -> Result<files::File, DataDirError> {
     }
 }
 
-/// Refuses a new directory that holds data of Redis. Someone who only replaced the binary would find an empty
-/// node, and Redis's own backups would continue over the old data.
+/// Refuses a new directory that contains Redis's data files. Otherwise someone who only replaced the binary
+/// would get an empty node, and their backup jobs would keep copying the old Redis files.
 fn refuse_data_of_redis(root: &Path) -> Result<(), DataDirError> {
     const OF_REDIS: [&str; 3] = ["appendonlydir", "appendonly.aof", "dump.rdb"];
     let mut found = OF_REDIS.iter().map(|name| root.join(name));
@@ -616,7 +618,7 @@ fn refuse_data_without_header(root: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// A new incarnation above `than`, by a random step.
+/// Returns a new incarnation that exceeds `than` by a random amount.
 fn later_start(than: Incarnation) -> Result<Incarnation, DataDirError> {
     let mut step = [0; 4];
     random::fill(&mut step).map_err(io_error("read a random number from", Path::new("/dev/urandom")))?;

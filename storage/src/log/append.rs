@@ -21,7 +21,7 @@ use crate::platform::locks::MutexGuard;
 /// A copy of the records that were appended but not yet written.
 pub(crate) struct Unwritten<'l> {
     log: &'l Log,
-    /// Where they begin.
+    /// The LSN at which the records begin.
     pub(crate) from: Lsn,
     long: Vec<PendingGroup>,
     bytes: Vec<u8>,
@@ -226,7 +226,8 @@ impl Log {
             writer.active.file.write_all_at(part, writer.active.end_offset())?;
             let mut rest = part;
             while !rest.is_empty() {
-                // These records are the node's own, or have been checked.
+                // No CRC check is needed, because this node created these records or has already checked
+                // them.
                 let record = view_checked_record(rest, writer.active.end_lsn);
                 note_epoch(&mut writer.history, &record);
                 writer.active.note_record(record.header.slot.number(), record.bytes.len());
@@ -326,7 +327,7 @@ impl Log {
         self.sync()
     }
 
-    /// Begins a new epoch under `master`: appends and writes the record that says so.
+    /// Begins a new epoch with `master` as the shard's master: appends and writes the epoch's first record.
     ///
     /// # Errors
     /// When the record cannot be appended or written. The log's epoch has changed even in that case.

@@ -1,4 +1,5 @@
-//! Appends and writes [long groups](super::long_group), a piece at a time.
+//! Appends and writes [long groups](super::long_group) of records, which are too large for memory and so are
+//! written in several steps.
 
 use std::io;
 use std::ops::Range;

@@ -60,7 +60,8 @@ impl Cursor {
         Self { lsn, ..Self::default() }
     }
 
-    /// Like [`Self::new`], for a reader that prefers short reads, even if they divide a group of records.
+    /// Like [`Self::new`], but the cursor keeps each read short, even if the read then ends inside a group of
+    /// records.
     pub fn in_pieces(lsn: Lsn) -> Self {
         Self { divides_groups: true, ..Self::new(lsn) }
     }
@@ -75,7 +76,7 @@ impl Cursor {
         self.is_in_group
     }
 
-    /// What the last call has read.
+    /// The records that the last read returned.
     pub fn records(&self) -> Records<'_> {
         Records { first_lsn: Lsn(self.lsn.0 - self.bytes.len() as u64), bytes: &self.bytes }
     }
@@ -111,7 +112,7 @@ impl Cursor {
         Ok(self.records())
     }
 
-    /// Returns whether there were more records.
+    /// Reads further records into the buffer. Returns whether there were any.
     fn append(&mut self, log: &Log, up_to: Lsn, max_bytes: usize) -> Result<bool, ReadError> {
         let start = self.bytes.len();
         let room = up_to.0.saturating_sub(self.lsn.0) as usize;

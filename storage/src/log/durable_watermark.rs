@@ -31,8 +31,9 @@ impl Log {
     /// to the active one is unfinished. The next sync makes the watermark durable.
     pub(super) fn write_watermark(&self, durable: Lsn) -> io::Result<()> {
         let mut writer = self.writer.lock();
-        // The next start would report the missing records as damage. A truncation that has failed may have
-        // moved the end of the log without the positions.
+        // The watermark must not be beyond the end of the log, or the next start would report the missing
+        // records as damage. A failed truncation may have moved the end of the log without updating the log's
+        // positions.
         assert!(
             durable <= writer.active.end_lsn || self.is_poisoned(),
             "the durable watermark is never after the end of the log"

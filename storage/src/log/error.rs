@@ -11,7 +11,7 @@ use super::format::{HeaderFault, RecordFault};
 /// Whether the log accepts records.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum LogHealth {
-    /// It accepts records.
+    /// The log accepts records.
     #[default]
     Good,
     /// The disk is full. Records accepted before wait in memory, and are written when there is space again.
@@ -212,7 +212,7 @@ pub enum OpenError {
         /// LSN of the first record that is needed.
         wanted: Lsn,
     },
-    /// The visitor could not use a record.
+    /// The visitor (the code that receives the records while the log is read) rejected a record.
     #[error("{}: offset {offset}: {source}", path.display())]
     Visitor {
         /// The segment.

@@ -241,7 +241,7 @@ impl Log {
             let files = std::mem::take(&mut writer.unsynced);
             (writer.active.end_lsn.min(limit), writer.active.file.clone(), files)
         };
-        // In a simulation the disk's delay has passed before this call.
+        // In a simulation, the caller has already waited for the simulated disk's delay.
         #[cfg(feature = "simulation")]
         let delay_us = (self.sync_delay().as_micros() as u64).max(1000 * self.syncing.running_ms());
         let _busy = self.syncing.begin();

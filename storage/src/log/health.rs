@@ -41,7 +41,8 @@ impl Log {
     }
 
     /// Whether something other than the log has truncated the active segment's file. Later writes extend the
-    /// file again and leave a hole, so the only sign is that the space reserved after the records is missing.
+    /// file again and leave a hole, so the only sign of the truncation is that the space reserved after the
+    /// records is missing.
     pub(crate) fn is_active_segment_cut(&self) -> io::Result<bool> {
         let (file, reserved) = {
             let active = &self.writer.lock().active;
@@ -160,8 +161,7 @@ impl Log {
         self.wanted_free_bytes.store(bytes, Ordering::Relaxed);
         if bytes > 0 {
             self.handle_io_error(
-                "reserving disk space for the next \
-             checkpoint",
+                "reserving disk space for the next checkpoint",
                 &io::ErrorKind::StorageFull.into(),
             );
         }
@@ -180,7 +180,7 @@ impl Log {
     fn complete_reserve(&self) -> bool {
         self.reserve.refill().unwrap_or_else(|error| {
             tracing::warn!(%error, "the log's reserve of disk space could not be created");
-            // The disk has another problem, which the next write will report.
+            // The error is not a full disk. The next write will report it.
             true
         })
     }
@@ -190,8 +190,7 @@ impl Log {
     pub(super) fn refuse_writes_without_reserve(&self) {
         if !self.complete_reserve() {
             self.handle_io_error(
-                "creating the log's reserve of \
-             disk space",
+                "creating the log's reserve of disk space",
                 &io::ErrorKind::StorageFull.into(),
             );
         }

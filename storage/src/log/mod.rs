@@ -71,7 +71,7 @@ mod cursor;
 mod read_slots;
 /// The full segments of an open log.
 mod sealed_segments;
-/// Truncates and replaces the log; keeps the removed parts.
+/// Truncates and replaces the log, and quarantines the removed records.
 pub(crate) mod truncate;
 /// Quarantines a damaged beginning of the log if slot snapshots cover it.
 mod discard;

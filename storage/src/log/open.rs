@@ -42,8 +42,8 @@ pub struct Recovery {
     pub quarantine: Option<PathBuf>,
     /// The log has just been created.
     pub is_new: bool,
-    /// Describes the damage because of which the beginning of the log was quarantined; `None` if there was no
-    /// such damage. Slot snapshots contain the data of the quarantined part.
+    /// If the beginning of the log was quarantined because of damage, this describes the damage. Slot
+    /// snapshots contain the data of the quarantined part.
     pub discarded: Option<String>,
 }
 

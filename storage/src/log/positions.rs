@@ -10,7 +10,8 @@ use crate::platform::sabotage::{self, Switch};
 use crate::platform::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, RwLock};
 
 /// The part of the log that a reply or a message depends on. The reply is sent when the log is safe up to
-/// `lsn`, and never once `reply_period` is over ([`Positions::reply_period`]).
+/// `lsn`. It is never sent if `reply_period` ends first, for example because the log is truncated
+/// ([`Positions::reply_period`]).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplyPoint {
     /// LSN at which the part of the log that the reply depends on ends.
@@ -65,7 +66,8 @@ pub struct Positions {
     lacks_replicas: AtomicBool,
     reply_period: AtomicU64,
     history_version: AtomicU64,
-    /// The last reply period that [`Self::drop_waiting_replies_only`] has begun; 0 if there is none.
+    /// The newest reply period that began without a change to the log, through
+    /// [`Self::drop_waiting_replies_only`]; 0 if there is none.
     period_with_same_history: AtomicU64,
     /// Number of senders that stream the log to a replica.
     streams: AtomicUsize,
@@ -109,9 +111,9 @@ impl Positions {
         *self.commit_limit.read() == CommitLimit::Nothing
     }
 
-    /// Whether new records cannot be committed, because fewer replicas follow than `min-replicas-to-write`
-    /// requires. The node then postpones optional writes, such as the deletion of an expired key, because all
-    /// reads of that key would have to wait for the uncommitted record.
+    /// Whether new records cannot be committed, because fewer replicas are following the master than
+    /// `min-replicas-to-write` requires. The node then postpones optional writes, such as the deletion of an
+    /// expired key, because all reads of that key would have to wait for the uncommitted record.
     pub fn lacks_replicas(&self) -> bool {
         self.lacks_replicas.load(Ordering::Relaxed)
     }
@@ -188,9 +190,9 @@ impl Positions {
         self.history_version.load(Ordering::Acquire)
     }
 
-    /// The oldest reply period whose records were certainly still in the log during `reply_period`. This is
-    /// the previous reply period if `reply_period` began only because waiting replies were dropped, with no
-    /// change to the log.
+    /// Returns the oldest reply period whose records were certainly still in the log during `reply_period`.
+    /// If `reply_period` began only because waiting replies were dropped, with no change to the log, this is
+    /// the previous period. Otherwise it is `reply_period` itself.
     pub fn oldest_period_kept_in(&self, reply_period: u64) -> u64 {
         if self.period_with_same_history.load(Ordering::Acquire) == reply_period {
             reply_period.saturating_sub(1)
@@ -219,7 +221,7 @@ impl Positions {
 
     /// Sets which records count as committed, and wakes all subscribers if that has changed. Called by
     /// replication. Returns the LSN up to which the log was committed before: clients may have been told
-    /// about records up to there, but no further.
+    /// about records up to that LSN, but not about later ones.
     pub fn set_commit_limit(&self, limit: CommitLimit) -> Lsn {
         let (before, until_now) = {
             let mut now = self.commit_limit.write();

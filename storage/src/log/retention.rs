@@ -5,9 +5,9 @@ use holdfast_ids::Lsn;
 /// Everything that needs a part of the log.
 #[derive(Clone, Debug, Default)]
 pub struct LogUsers {
-    /// Checkpoint slot snapshots contain everything below this LSN.
+    /// The checkpoint's slot snapshots contain all changes below this LSN.
     pub checkpoint_lsn: Lsn,
-    /// Where each running full copy began. The copy needs the log from there on.
+    /// The LSN at which each running full copy began. The copy needs the log from that LSN on.
     pub copies: Vec<Lsn>,
     /// Bytes of log kept for full copies, counted from the end of the log. A copy that takes longer has to
     /// begin again.
@@ -39,7 +39,7 @@ pub fn oldest_to_keep(users: &LogUsers) -> Lsn {
     let standby = users.standby.map(|lsn| lsn.max(back(users.standby_bytes)));
     let kept_for_replicas =
         copies.chain(lagging_replicas).chain(archive).chain(standby).min().unwrap_or(users.checkpoint_lsn);
-    // Log that no checkpoint covers must be kept, even if no replica needs it.
+    // Records that no checkpoint covers must be kept, even if no replica needs them.
     users.checkpoint_lsn.min(kept_for_replicas)
 }
 

@@ -135,8 +135,8 @@ impl Log {
         Ok(())
     }
 
-    /// Finishes a rotation at once: makes the active segment durable. For callers that hold the writer lock
-    /// and change more than the end of the log.
+    /// Finishes the switch to the active segment at once, by making that segment durable. This is for callers
+    /// that hold the writer lock and do more than append to the log.
     pub(super) fn finish_rotation(&self, writer: &mut Writer) -> io::Result<()> {
         if writer.rotation.is_none() {
             return Ok(());
@@ -190,7 +190,7 @@ impl Log {
 
     fn seal(&self, full: &mut ActiveSegment, pause: &mut dyn FnMut()) {
         if let Err(error) = full.seal_with_pauses(&mut self.seal_buffers.lock(), pause) {
-            // The segment is complete without its index. Only the offline tool reads it more slowly.
+            // The segment is usable without its index. The offline tool merely reads it more slowly.
             tracing::warn!(path = %full.path.display(), %error, "a full segment could not be sealed with \
              its index and checksum; its records are not affected");
         }
@@ -209,8 +209,8 @@ impl Log {
 
     /// Pauses the log's thread between steps of long work, such as sealing a segment. Sealing half a million
     /// records takes some 30 ms of processor time, perhaps on the processor that serves requests. When this
-    /// was done in one piece, requests stood still for the system's time slices of 4 ms. There is no pause
-    /// when replies wait for the next sync.
+    /// was done in one piece, requests were stalled for whole scheduler time slices of 4 ms. There is no
+    /// pause when replies wait for the next sync.
     pub(super) fn pause(&self) {
         const PAUSE: Duration = Duration::from_micros(300);
         if threads::are_real() && self.commit.policy() != FsyncPolicy::Always && !self.commit.syncs_at_once()

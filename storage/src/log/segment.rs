@@ -52,7 +52,7 @@ pub struct PreparedSegment {
     size: u64,
     /// The durable watermark in the header block.
     pub watermark: Watermark,
-    /// The whole space of the file has been written before.
+    /// Whether every byte of the file has been written before, as in a recycled segment.
     was_written: bool,
 }
 
@@ -163,7 +163,7 @@ pub struct ActiveSegment {
     pub(super) written_once: u64,
     /// Slot and file offset of each record, in the order of the log.
     pub(super) index: RecordOffsets,
-    /// The disk has been told to begin writing up to this file offset.
+    /// The kernel has been told to start writing the file to disk up to this offset.
     pub(super) writing_out: u64,
 }
 
@@ -189,7 +189,7 @@ impl ActiveSegment {
         let new = path.with_extension(&NEW_SUFFIX[1..]);
         let made = Self::make(directory, &path, &new, header, watermark, size, spare);
         if made.is_err() && spare.is_none() && files::exists(&new).unwrap_or(false) {
-            // Most likely the disk is full. This gives back the space that was reserved so far.
+            // Most likely the disk is full. Removing the file frees the space that was reserved so far.
             files::remove_file(&new)?;
         }
         made

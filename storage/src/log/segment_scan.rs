@@ -18,7 +18,7 @@ use crate::platform::files::File;
 
 /// Number of bytes read at once.
 const READ_BYTES: usize = 1 << 20;
-/// Read bytes are compared with this block, which is much faster than testing each byte.
+/// A block of zeros. Comparing read bytes with it is much faster than testing each byte for zero.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 /// Number of bytes searched for a valid record in one step.
 const SEARCHED_BYTES: usize = 4 << 20;
@@ -281,7 +281,7 @@ impl<'s> SegmentScan<'s> {
     /// # Errors
     /// When the operating system reports an error.
     pub(crate) fn skip_damage(&mut self) -> Result<Option<Vec<u8>>, OpenError> {
-        // Enough for the offsets that are searched, and for a record that begins at the last one.
+        // The buffer must hold all offsets that are searched, plus a record that begins at the last of them.
         const BUFFERED_BYTES: usize = SEARCHED_BYTES + FOUND_RECORD_MAX;
         self.fill(BUFFERED_BYTES)?;
         let begins_at = self.buffer_at;

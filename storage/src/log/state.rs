@@ -1,4 +1,4 @@
-//! [`Log`]: an open log, its settings and stats. Its operations are in the modules that follow.
+//! [`Log`]: an open log, its settings and stats. The log's operations are implemented in the sibling modules.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -152,8 +152,8 @@ impl Log {
         Epoch(self.epoch.load(Ordering::Acquire))
     }
 
-    /// The base value of fencing tokens in the log's epoch. On a node that is not master, the clock value in
-    /// the base is out of date.
+    /// The base value from which the fencing tokens of `HF.LOCK` are computed in the log's current epoch. On
+    /// a node that is not master, the clock value in the base is out of date.
     pub fn token_base(&self) -> TokenBase {
         let ((given_in, base), epoch) = (*self.token_base.lock(), self.epoch());
         let known = if given_in == epoch { base } else { TokenBase::of(epoch) };

@@ -9,8 +9,8 @@ use crate::platform::locks::Mutex;
 
 /// A disk is slow when two syncs in a row take this long.
 const SLOW_DISK_MS: u64 = 300;
-/// Cap on the reported sync time. Timeouts grow with that time, so a disk that once hung would otherwise
-/// disable them.
+/// Upper limit for the reported sync time. Timeouts grow with that time, so without a limit, a disk that once
+/// hung would make them far too long.
 const SLOW_DISK_MS_MAX: u64 = 5000;
 /// The sync time of a slow disk is measured again when the log has not been synced for this many ms.
 const MEASURE_AGAIN_MS: u64 = 5000;
@@ -128,7 +128,7 @@ impl SyncState {
         self.slow_fsyncs.fetch_add(u64::from(took_us > SLOW_US), Ordering::Relaxed);
     }
 
-    /// See [`super::Log::slow_sync_ms`]. `running_ms` is the time of the sync that is under way.
+    /// See [`super::Log::slow_sync_ms`]. `running_ms` says how long the current sync has been running.
     pub(super) fn slow_sync_ms(&self, running_ms: u64) -> u64 {
         let ms = |us: &AtomicU64| us.load(Ordering::Relaxed) / 1000;
         let both_ms = ms(&self.last_fsync_us).min(ms(&self.previous_fsync_us).max(running_ms));

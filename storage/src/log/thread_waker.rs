@@ -30,7 +30,7 @@ impl State {
 /// What the log's thread does next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Work {
-    /// Everything that is due, such as a sync.
+    /// Do all work that is due, such as a sync.
     Sync,
     /// Tell the disk to begin writing.
     WriteOut,
@@ -43,7 +43,8 @@ pub(super) enum Work {
 pub(super) struct ThreadWaker {
     state: Mutex<State>,
     wake: Condvar,
-    /// Enough has been written for the disk to begin writing.
+    /// Set when enough records have accumulated in the page cache that the kernel should start writing them
+    /// to disk.
     write_out: AtomicBool,
     /// Set by a wake-up, and cleared when the thread handles it. Meanwhile other workers need not lock the
     /// mutex.

@@ -78,7 +78,8 @@ impl Log {
         let active = &writer.active;
         let context = active.first_record_from(Lsn(at.0.saturating_sub(CONTEXT_BYTES)));
         if let Some(first_lsn) = context.filter(|&lsn| lsn <= at && at < active.end_lsn) {
-            // A record's CRC depends on its LSN, not on its place in a file.
+            // The records can be copied unchanged, because a record's CRC depends on its LSN and not on its
+            // offset in a file.
             let history = writer.history.iter().copied().filter(|&(_, start)| start < first_lsn).collect();
             let header = SegmentHeader { shard: writer.owner, first_lsn, history };
             let watermark = Watermark { durable_lsn: active.end_lsn, ..writer.watermark };
@@ -112,8 +113,8 @@ impl Log {
             file.sync_data()?;
         }
         writer.active.file.sync_data()?;
-        // A prepared segment has the watermark from when it was made. If the log continued there, recovery
-        // would expect records up to that watermark, and report damage.
+        // A segment that was prepared in advance contains the watermark from that time. If the truncated log
+        // continued in that segment, recovery would expect records up to that watermark, and report damage.
         if writer.prepared.as_ref().is_some_and(|prepared| prepared.watermark.durable_lsn > at) {
             Self::drop_prepared(writer)?;
         }

@@ -22,7 +22,7 @@ pub(super) struct PendingGroup {
 
 /// Records appended and not yet written.
 pub(super) struct Pending {
-    /// These precede `bytes`.
+    /// The unwritten long groups of records. In the log they come before `bytes`.
     pub(super) long: VecDeque<PendingGroup>,
     pub(super) bytes: Vec<u8>,
     /// LSN of `bytes[0]`.
@@ -89,7 +89,7 @@ impl Writer {
         full.into_iter().chain(&self.sealing).any(|file| Arc::ptr_eq(file, &segment.file))
     }
 
-    /// The file that takes the next durable watermark.
+    /// The file into which the next durable watermark is written.
     pub(super) fn watermark_file(&self) -> &File {
         self.rotation.as_ref().map_or(&self.active.file, |rotation| &rotation.full.file)
     }

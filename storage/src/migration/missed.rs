@@ -18,8 +18,8 @@ use crate::types::ValueRef;
 const NAME: &str = "moved-slots";
 
 /// Deletes the keys of each of `slots` that has migrated to another shard. The keys are quarantined first,
-/// because that shard may have lost them, too. `has_moved_out` is asked again while the slot is held. Returns
-/// the emptied slots and the RDB file with their keys; `None` if there was nothing to do.
+/// because that shard may have lost them, too. `has_moved_out` is called again while the slot is locked.
+/// Returns the emptied slots and the RDB file with their keys; `None` if there was nothing to do.
 ///
 /// # Errors
 /// When this node cannot write. The next call continues the work.

@@ -32,7 +32,7 @@ pub enum MigrationError {
     /// The slot is migrating already.
     #[error("slot {0} is already being migrated")]
     Busy(SlotId),
-    /// The slot does not belong to the shard that offers it.
+    /// The slot does not belong to the migration's source shard.
     #[error("as far as this node knows, slot {0} does not belong to the migration's source shard")]
     NotTheirs(SlotId),
     /// The target still has keys in the slot, because an operator once reassigned the slot to another shard
@@ -71,7 +71,7 @@ pub enum MigrationError {
     /// Data arrived for a slot that was not announced as part of the migration.
     #[error("received data for slot {0}, which is not part of this migration")]
     Unannounced(SlotId),
-    /// Records are missing between the newest one and the received one.
+    /// Records are missing between the slot's newest record on this node and the received record.
     #[error("slot {slot}: record {found} arrived out of sequence, after record {known}")]
     Gap {
         /// The slot.
@@ -94,7 +94,7 @@ pub enum MigrationError {
     Apply {
         /// The slot.
         slot: SlotId,
-        /// How they contradict.
+        /// How the data contradict the slot's state.
         source: ApplyError,
     },
 }
@@ -116,11 +116,11 @@ pub enum SlotOwner {
 /// note, which is the migration state stored with the slot's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum MigrationCleanup {
-    /// The keys stay, the note is deleted.
+    /// The slot's keys stay, and its migration note is deleted.
     Keep,
-    /// Keys and note are deleted.
+    /// The slot's keys and its migration note are deleted.
     Drop,
-    /// Keys and note stay, because the owner may not be decided yet.
+    /// The slot's keys and its migration note stay, because the slot's owner may not be decided yet.
     Wait,
 }
 
@@ -159,8 +159,8 @@ pub struct IncomingSlots {
 
 impl IncomingSlots {
     /// Deletes the keys that an earlier migration has left in the slots, and hides the incoming ones from
-    /// clients. `is_theirs` says whether a slot belongs to `from`. It is asked while the slot is locked: an
-    /// offer may come late, and the slot may have moved here meanwhile.
+    /// clients. `is_theirs` says whether a slot belongs to `from`. It is called while the slot is locked,
+    /// because the request to migrate may arrive late, after the slot has already moved to this shard.
     ///
     /// # Errors
     /// When one of the slots is migrating already, does not belong to `from`, or has other keys here, or this
@@ -197,8 +197,8 @@ impl IncomingSlots {
         for &slot in slots {
             let begun = change(store, slot, &mut arrival.scratch, |set| {
                 set.flush_moving_data(slot)?;
-                // A migration that was queued when this shard last owned the slot must not send it away
-                // again.
+                // Delete any migration that was queued when this shard last owned the slot, so that it does
+                // not send the slot away again.
                 delete_note(set, slot, QUEUED)?;
                 note_migration(set, slot, MigrationNote::In(from))
             });
@@ -237,7 +237,8 @@ impl IncomingSlots {
             }
             let mut failed = None;
             decoder.push_chunk(chunk, |_, entry| {
-                // The source's own data in this slot (function libraries, notes) do not move with it.
+                // Skip the source shard's internal data in this slot (function libraries, notes), which do
+                // not move with the slot.
                 if failed.is_none() && entry.database != DatabaseId::SYSTEM {
                     failed = load(set, slot, entry).err();
                 }
@@ -315,7 +316,8 @@ impl IncomingSlots {
         write_log(store)
     }
 
-    /// Commands for the slots wait from now on, because it is being decided whether they become this shard's.
+    /// Makes commands for the slots wait from now on, while the cluster decides whether this shard becomes
+    /// their owner.
     pub fn hold(&self, store: &Store) {
         self.slots()
             .for_each(|slot| store.slots().set_migration_phase(slot, MigrationPhase::ArrivedUndecided));
@@ -389,8 +391,9 @@ impl OutgoingSlots {
         Ok((Self { slots, closed: AtomicUsize::new(0) }, write_log(store)?))
     }
 
-    /// Closes the slots: commands for them wait from now on. Returns the end of the log, which has all of
-    /// their records, and for each slot a number above all fencing tokens that were given for it.
+    /// Closes the slots: commands for them wait from now on. Returns the end of the log, which contains all
+    /// records of the slots. Also returns, for each slot, a number above all fencing tokens that were issued
+    /// for that slot.
     ///
     /// # Errors
     /// When long-running commands hold the slots, or the log cannot be written. The slots are then open
@@ -530,7 +533,7 @@ pub fn delete_queued(store: &Store, slots: &[SlotId]) -> Result<Lsn, MigrationEr
     write_log(store)
 }
 
-/// The slots with a note of [`note_queued`], each with the shard that is to get it.
+/// Returns the slots whose migration was queued with [`note_queued`], each with its target shard.
 pub fn noted_queue(store: &Store) -> Vec<(SlotId, ShardId)> {
     let queued =
         |id| store.slots().with(id, |slot| Some((id, queued_to(slot.keyspace(DatabaseId::SYSTEM))?)));

@@ -25,8 +25,8 @@ pub struct DecodeError {
 #[derive(Default, Debug)]
 pub struct BodyBuilder {
     /// `header_space` bytes for the header, then one byte for `array(count)`, then the mutations.
-    /// [`Self::finish`] writes the count, and widens it when necessary. While `count` is 0, the buffer still
-    /// holds the previous record.
+    /// [`Self::finish`] writes the count, and inserts more bytes for the count when necessary. While `count`
+    /// is 0, the buffer still holds the previous record.
     bytes: Vec<u8>,
     header_space: usize,
     count: u32,
@@ -55,7 +55,7 @@ impl BodyBuilder {
         self.bytes.len()
     }
 
-    /// Bytes of memory.
+    /// The number of bytes of memory that the builder has allocated.
     pub(crate) fn capacity(&self) -> usize {
         self.bytes.capacity()
     }

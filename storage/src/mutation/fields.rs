@@ -51,7 +51,7 @@ pub enum FieldValue<'m> {
     Text(Cow<'static, str>),
     /// A list of such values.
     List(Vec<Self>),
-    /// Not known.
+    /// The field's value is not known.
     Unknown,
 }
 
@@ -70,13 +70,13 @@ pub(super) trait Field<'de>: Sized {
     /// How many elements of the mutation's array the field takes.
     const ELEMENTS: usize = 1;
 
-    /// Writes these elements.
+    /// Writes the field's elements of the mutation's array.
     fn write(&self, out: &mut Encoder<'_>);
 
-    /// Reads these elements.
+    /// Reads the field's elements of the mutation's array.
     fn read<A: SeqAccess<'de>>(elements: &mut Elements<'_, A>) -> Result<Self, A::Error>;
 
-    /// The field for tools.
+    /// The field's value, for tools that print mutations.
     fn value(&self) -> FieldValue<'_>;
 
     /// The field's bytes, if the field is of a type that can hold a key.

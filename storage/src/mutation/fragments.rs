@@ -1,7 +1,7 @@
 //! FORMAT: a mutation that is too long for a record and cannot be [split](super::split), such as one with a
-//! huge element. It is encoded as a body of its own, which is cut into fragments. Each is the body of one
-//! record, and these follow each other in one group. So only a reader that needs the mutation has all of it
-//! in memory, and not every sender, the archive and the log's writer.
+//! huge element. The mutation is encoded as a record body of its own, which is then cut into fragments. Each
+//! fragment is the body of one record, and these records follow each other in one group. So only a reader
+//! that needs the mutation holds all of it in memory; replication, the archive and the log's writer do not.
 //!
 //! ```text
 //! fragment = 0xc1 | database u8 | offset u32 | length of the joined body u32 | key's length u8 | key | bytes
@@ -20,7 +20,7 @@ use super::body::DecodeError;
 use super::msgpack::{Encoder, FIX_ARRAY};
 
 const MARKER: u8 = 0xc1;
-/// Bytes in front of the key.
+/// Number of bytes in a fragment before its key.
 const HEAD_BYTES: usize = 11;
 
 /// The body of a record that holds some of a mutation's bytes.
@@ -52,12 +52,12 @@ impl<'b> Fragment<'b> {
         self.offset == 0
     }
 
-    /// Bytes of the body.
+    /// The length of the encoded fragment in bytes.
     pub(crate) fn encoded_len(&self) -> usize {
         HEAD_BYTES + self.key.len() + self.bytes.len()
     }
 
-    /// The body, after `front`.
+    /// Returns the bytes of `front`, followed by the encoded fragment.
     pub(crate) fn encode(&self, front: &[u8]) -> Vec<u8> {
         let [offset, length] = [self.offset, self.length].map(u32::to_le_bytes);
         [front, &[MARKER, self.database.0], &offset, &length, &[self.key.len() as u8], self.key, self.bytes]
@@ -65,7 +65,8 @@ impl<'b> Fragment<'b> {
     }
 }
 
-/// Calls `each` with the bytes of a body that has only this mutation. Long strings are not copied.
+/// Encodes a record body that contains only this mutation, and passes its bytes to `each`. Long strings are
+/// not copied.
 fn stream_body(database: DatabaseId, mutation: &Mutation<'_>, each: &mut dyn FnMut(&[u8])) {
     let mut short = Vec::new();
     let mut out = Encoder(&mut short, Some(&mut *each));
@@ -113,8 +114,9 @@ struct Begun {
 }
 
 impl Joiner {
-    /// Takes the next record's body, and returns what to [decode](super::decode_body): `body` itself, the
-    /// joined body after its last fragment, or a body without mutations after another fragment.
+    /// Takes the next record's body, and returns what to [decode](super::decode_body). If `body` is not a
+    /// fragment, that is `body` itself. For a mutation's last fragment it is the joined body, and for any
+    /// other fragment it is a body without mutations.
     ///
     /// # Errors
     /// When the fragments before this one are missing.

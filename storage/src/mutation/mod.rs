@@ -22,7 +22,7 @@
 
 /// Writes MessagePack.
 mod msgpack;
-/// A list that nearly always has one item, stored without heap memory.
+/// A list that needs no heap memory in the usual case of one item.
 pub(crate) mod small_list;
 /// The types of fields, and how each is written.
 mod fields;

@@ -3,8 +3,8 @@
 use std::fmt::{Debug, Formatter};
 use std::ops::Deref;
 
-/// A list of any length. It replaces `SmallVec`, which is not covariant: mutations borrow from requests and
-/// records.
+/// A list of any length. It is used instead of `SmallVec` because mutations, which borrow from requests and
+/// records, need a type that is covariant in its lifetime.
 #[derive(Clone)]
 pub struct SmallList<T>(Items<T>);
 

@@ -13,10 +13,10 @@ const OVERHEAD: usize = 32;
 /// A callback for each mutation in turn.
 type Each<'e> = &'e mut dyn FnMut(&Mutation<'_>);
 
-/// Calls `each` with mutations that together have the same effect as `mutation`. Each takes at most about
-/// `bytes_max` bytes of a record. It may take more when it has a single element, or when the key is long:
-/// every part repeats the key, so each may carry as many bytes of the value as the key has. Otherwise a key
-/// nearly as long as a record would be logged again for every few bytes.
+/// Calls `each` with smaller mutations that together have the same effect as `mutation`. Each of them takes
+/// at most about `bytes_max` bytes of a record, with two exceptions. A single element is never divided. And
+/// because every mutation repeats the key, a mutation may always carry as many bytes of the value as the key
+/// is long. Otherwise a very long key would be logged again for every few bytes of the value.
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Each<'_>) {
     let Some(key) = mutation.key() else { return each(mutation) };
@@ -105,7 +105,7 @@ pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Ea
                 each(&Mutation::SortedSetRemove { key: borrowed(key), members: all_borrowed(members) });
             }
         }
-        // Begins at the tail: removing elements there does not change the indexes of those before.
+        // Begin at the tail, because removing later elements does not change the indexes of earlier ones.
         Mutation::ListRemove { indexes, .. } => {
             for indexes in indexes.chunks((part_bytes / OVERHEAD).max(1)).rev() {
                 each(&Mutation::ListRemove { key: borrowed(key), indexes: indexes.to_vec() });

@@ -146,8 +146,8 @@ impl NodeState {
     }
 
     /// Writes the rows of `all` that are listed in `changed`, and removes the listed rows that `all` does not
-    /// contain. The stamp of `all`, against which the rows are checked when they are read, is written in the
-    /// same atomic step. A power cut may undo the write.
+    /// contain. The stamp (a summary and checksum) of `all`, against which the rows are checked when they are
+    /// read, is written in the same atomic step. A power cut may undo the write.
     ///
     /// # Errors
     /// When the rows cannot be written; the state then answers every call with this error.
@@ -216,7 +216,7 @@ impl Drop for NodeState {
     fn drop(&mut self) {
         *self.jobs.lock() = None;
         if self.failed.lock().is_some() {
-            // Does not wait for the thread of a failed sled, which may hang.
+            // Do not wait for sled's thread after a failure, because the thread may hang.
             return;
         }
         if let Some(thread) = self.thread.take()
@@ -338,7 +338,8 @@ impl Trees {
     }
 }
 
-/// Decodes the slot snapshot rows from the entries of the tree, and checks them against their stamp.
+/// Decodes the slot snapshot rows from the entries of the sled tree, and checks them against their stamp (the
+/// summary and checksum stored with them).
 fn read_snapshots<B: AsRef<[u8]>>(
     path: &Path,
     entries: impl Iterator<Item = Result<(B, B), NodeStateError>>,

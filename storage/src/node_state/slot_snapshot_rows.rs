@@ -156,7 +156,7 @@ impl SlotSnapshotRows {
     }
 }
 
-/// The groups to which these slot snapshots belong.
+/// The numbers of the sled entries that hold the rows of these slot snapshots.
 pub(super) fn groups_of(changed: impl IntoIterator<Item = SlotSnapshotOf>) -> BTreeSet<u16> {
     changed.into_iter().map(SlotSnapshotOf::group).collect()
 }

@@ -36,8 +36,8 @@ pub fn end_before(directory: &Path, owner: ShardId, from: Lsn) -> Result<Lsn, Re
         if let Ok(flags) = next.map(|record| record.header.flags) {
             group = group.or(Some(at)).filter(|_| flags & MORE_FOLLOWS != 0);
         } else if scan.skip_damage().map_err(|error| scan_error(&found.path, error))?.is_none() {
-            // Nothing more was written. (The log may continue after damage, if slot snapshots cover the
-            // damaged part.)
+            // The log ends here, because nothing more was written. (In other cases the log may continue after
+            // damage, if slot snapshots cover the damaged part.)
             break;
         }
     }

@@ -28,7 +28,7 @@ pub enum RepairLogError {
 /// Which damage [`repair_log`] repairs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Extent {
-    /// All of it.
+    /// Repair all damage in the log.
     WholeLog,
     /// Repair only damage that no slot snapshot covers. If all snapshots can be read, a node does not need
     /// the covered records to start.
@@ -40,8 +40,8 @@ pub enum Extent {
 pub enum Abandoned {
     /// The end of the log. Holds the path of a copy of the damaged file.
     Tail(Option<PathBuf>),
-    /// All data, because slot snapshots contain changes from the abandoned tail. The next start quarantines
-    /// the log, and everything is copied from the shard's master.
+    /// All data were discarded, because slot snapshots contain changes from the discarded end of the log. The
+    /// next start quarantines the log, and everything is copied from the shard's master.
     Everything,
 }
 

@@ -38,7 +38,7 @@ pub fn check_slice(
     max_bytes: u64,
 ) -> io::Result<CheckedSlice> {
     assert!(from >= segment.first_lsn && from <= segment.end_lsn, "LSN {from} is in another segment");
-    // Reads from the page cache would say nothing about the disk.
+    // Drop the segment from the page cache, because cached reads would not reveal damage on the disk.
     segment.file.forget_cached(offset_of(from, segment.first_lsn), max_bytes);
     let mut slice = CheckedSlice { next: from, bytes: 0, damage: Vec::new() };
     let checked = check(log, segment, max_bytes, &mut slice);

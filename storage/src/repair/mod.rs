@@ -46,7 +46,7 @@ pub(crate) mod closed_log;
 pub(crate) mod abandon_tail;
 /// Reads the lost records from another member's files.
 pub mod member_log;
-/// Repairs the log of a data directory whose start found it damaged.
+/// Repairs a log that was found damaged at startup.
 pub mod at_start;
 /// Checks and repairs everything in the background, pass after pass.
 pub mod scrub;

@@ -21,7 +21,7 @@ use crate::platform::clock;
 /// Stats of the scrub for INFO.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ScrubStats {
-    /// A pass is in progress.
+    /// Whether a scrub pass is in progress.
     pub running: bool,
     /// Bytes that the current or newest pass has verified.
     pub pass_bytes: u64,

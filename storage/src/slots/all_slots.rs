@@ -162,8 +162,8 @@ impl Slots {
         self.with(id, |slot| slot.begin_load(sequence, newest_lsn));
     }
 
-    /// Locks one slot to load a snapshot into it. Pass `is_whole` with the snapshot's last part: only then
-    /// are the slot's keys added to the totals.
+    /// Locks one slot to load a snapshot into it. Set `is_whole` for the snapshot's last part; only then are
+    /// the slot's keys added to the node's key counts.
     pub(crate) fn load<R>(&self, id: SlotId, is_whole: bool, work: impl FnOnce(&mut Slot) -> R) -> R {
         let mut slot = self.slots[id.index()].lock();
         // Update the totals only for the first and the last part, to keep loading a key cheap.
@@ -306,7 +306,8 @@ impl Slots {
         self.memory_bytes.load(Ordering::Relaxed).max(0) as u64
     }
 
-    /// Bytes of memory of the values that are arriving in pieces. They are not in [`Self::memory_bytes`].
+    /// Bytes of memory used by values that `HF.RESTORE` has received only in part. They are not included in
+    /// [`Self::memory_bytes`].
     pub fn unfinished_bytes(&self) -> u64 {
         self.totals.unfinished.lock().values().sum::<usize>() as u64
     }
@@ -323,7 +324,8 @@ impl Slots {
         for (id, slot) in SlotId::all().zip(&self.slots) {
             let mut slot = slot.lock();
             if slot.only_keyspace().is_some() {
-                // The slot has no note about a migration, so the totals need no update.
+                // The node's key counts need no update, because the slot has no migration note that could
+                // hide its keys.
                 slot.heeds_note = true;
             } else {
                 self.with_locked(id, slot, |slot| slot.heeds_note = true);
@@ -374,8 +376,8 @@ impl Slots {
         self.count_undecided(before, migration_phase);
     }
 
-    /// The slots among `ids` that have records. Waits for commands that hold them, so call it on a thread
-    /// that may wait.
+    /// Returns the slots among `ids` that have records in the log. This waits for commands that have locked
+    /// the slots, so call it on a thread that may block.
     pub fn with_records(&self, ids: impl IntoIterator<Item = SlotId>) -> Vec<SlotId> {
         let has_records = |id: &SlotId| self.with(*id, |slot| slot.sequence() != SlotSequence::ZERO);
         ids.into_iter().filter(has_records).collect()
@@ -538,7 +540,8 @@ impl Slots {
         *write_block = why;
     }
 
-    /// What [`Self::set_write_block`] has said.
+    /// The reason why writes are blocked, as set by [`Self::set_write_block`]; `None` if they are not
+    /// blocked.
     pub fn write_block(&self) -> Option<String> {
         self.write_block.lock().clone()
     }

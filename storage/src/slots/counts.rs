@@ -13,7 +13,7 @@ use crate::platform::locks::{Mutex, RwLock, RwLockReadGuard};
 /// Number of slots in a group, and number of groups.
 const GROUP: usize = SLOT_COUNT.isqrt() as usize;
 
-/// Number of slots in a word of [`Parts::occupied`].
+/// Number of slots whose bits fit into one `u64` of [`Parts::occupied`].
 const WORD: usize = u64::BITS as usize;
 
 /// A count for each slot, with sums by group of slots and in total. While other threads change it, these
@@ -88,8 +88,8 @@ impl SlotCounts {
     }
 }
 
-/// The keys of one database in all slots, as of the last command that has ended in each. Keys that have
-/// expired count until they are deleted.
+/// The key counts of one database in all slots. A slot's counts are updated when a command on that slot ends.
+/// Keys that have expired are counted until they are deleted.
 #[derive(Default)]
 pub struct DatabaseCounts {
     /// All keys.
@@ -147,7 +147,8 @@ impl Totals {
         all.extend((!keys.is_empty()).then(|| (id, keys.memory_bytes())));
     }
 
-    /// Replaces a slot's previous contribution to the totals, `counted`, by its counts as of `lsn`.
+    /// Updates the totals for one slot: subtracts `counted`, the counts that were added for the slot before,
+    /// and adds the slot's counts as of `lsn`.
     #[inline]
     pub(super) fn recount(
         &self,

@@ -50,13 +50,13 @@ impl Slot {
     }
 }
 
-/// A client's deletion of a key.
+/// The mutation that deletes `key`, as a client's command would.
 pub(super) fn deletion(key: &[u8]) -> Mutation<'_> {
     Mutation::Delete { key: key.into(), reason: DeleteReason::Command }
 }
 
-/// Deletes a key, and gives its entry to `taken`. Call [`Slot::release_from_copies`] before the deletion, or
-/// a copy may have taken the value.
+/// Deletes a key, and stores its entry in `taken`. Call [`Slot::release_from_copies`] first; otherwise a
+/// running copy of the slot may already have taken ownership of the value.
 pub(super) fn take_into(keys: &mut Keyspace, key: &[u8], taken: &mut Option<Entry>) -> Applied {
     *taken = keys.take(key);
     Applied::one_if(taken.is_some())

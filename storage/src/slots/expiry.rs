@@ -35,7 +35,7 @@ impl Default for NextExpiries {
 }
 
 impl NextExpiries {
-    /// Sets the time of a slot, which the caller has locked.
+    /// Sets the next expiry time of a slot, which the caller has locked.
     pub(super) fn set(&self, id: SlotId, at_ms: Option<u64>) {
         let known = &self.slots[id.index()];
         let at_ms = at_ms.unwrap_or(NEVER);
@@ -43,8 +43,8 @@ impl NextExpiries {
         if at_ms > before {
             known.store(at_ms, Relaxed);
         } else if at_ms < before {
-            // With this order of stores, a concurrent call of `due` either sees the slot's new time, or has
-            // its result for `earliest` lowered afterwards.
+            // The order of these stores matters: a concurrent call of `due` either sees the slot's new time,
+            // or the value that it computes for `earliest` is lowered afterwards.
             known.store(at_ms, SeqCst);
             if at_ms < self.earliest.load(SeqCst) {
                 self.earliest.fetch_min(at_ms, SeqCst);

@@ -1,6 +1,7 @@
-//! FORMAT: elements in flight (`at-least-once-keys`). They are ordinary data of [`DatabaseId::IN_FLIGHT`], so
-//! replicas, snapshots, migrations, the archive and a standby carry them. A hash with the name of the list
-//! has a field for each element.
+//! FORMAT: elements in flight, which are list elements that were popped but whose receipt the client has not
+//! confirmed yet (`at-least-once-keys`). They are ordinary data of [`DatabaseId::IN_FLIGHT`], so replicas,
+//! snapshots, migrations, the archive and a standby carry them. A hash with the name of the list has a field
+//! for each element.
 //!
 //! ```text
 //! field = database u8 | end u8: 0 left, 1 right | holder u32 | issuer u32 | number u64      big-endian
@@ -28,7 +29,7 @@ const FIELD_BYTES: usize = 18;
 /// is confirmed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ticket {
-    /// The list.
+    /// The list's key.
     #[serde(with = "serde_bytes")]
     pub key: Box<[u8]>,
     /// The list's database.
@@ -40,7 +41,8 @@ pub struct Ticket {
     pub holder: u32,
     /// The process that has popped the elements.
     pub issuer: u32,
-    /// The number of the first element. Each issuer numbers its popped elements in ascending order.
+    /// The sequence number of the first element. The process that pops elements (`issuer`) numbers them in
+    /// ascending order.
     pub number: u64,
     /// How many elements there are.
     pub count: u64,
@@ -114,7 +116,8 @@ pub struct Returning {
     /// The elements to put back at the list's head, and those to put back at its tail, each in the list's
     /// order.
     pub ends: [List; 2],
-    /// When the list expires, if the pops have emptied it.
+    /// The list's expiry time. It is needed if the pops have emptied the list, so that the key no longer
+    /// exists.
     pub expiry_ms: Option<u64>,
 }
 

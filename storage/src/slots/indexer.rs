@@ -7,7 +7,7 @@ use holdfast_ids::Lsn;
 use super::slot::Slot;
 use super::touched::Shown;
 
-/// Keeps the indexes of a node.
+/// Maintains the search indexes of a node.
 pub trait Indexer: Send + Sync {
     /// Updates the search indexes with these changes, in one step. `lsn` is the LSN at which the changes end.
     /// If it is `None`, the changes are uncommitted, and all other commands are excluded until a later call
@@ -29,7 +29,7 @@ pub struct SlotChanges<'s> {
     pub is_replaced: bool,
     /// The definitions of the indexes may have changed.
     pub has_definitions: bool,
-    /// Uncommitted changes of this slot were published before.
+    /// Whether uncommitted changes of this slot were already put into the search indexes.
     pub were_shown: bool,
 }
 

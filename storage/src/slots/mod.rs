@@ -19,7 +19,7 @@ mod watch;
 mod watched_changes;
 /// Copies a slot as of one moment, step by step, while commands change it.
 pub(crate) mod copy;
-/// FORMAT: the notes that a slot has because it migrates between shards.
+/// FORMAT: the notes (internal keys) that store the state of a slot's migration between shards.
 pub(crate) mod notes;
 /// The keys that a slot's newest records have changed.
 mod recent_changes;
@@ -35,9 +35,9 @@ mod slot;
 mod indexer;
 /// Moves the entries of keys.
 mod entries;
-/// FORMAT: the marks of a value that moves to another slot.
+/// FORMAT: the markers in the log for a value that is renamed into another slot.
 mod moved_values;
-/// FORMAT: elements in flight.
+/// FORMAT: elements in flight, which were popped from a list but whose receipt is not confirmed yet.
 pub mod in_flight;
 /// Finds expired keys and fields.
 pub mod expiry;
@@ -51,7 +51,7 @@ pub mod prefetch_batch;
 mod defrag;
 /// Stats for INFO that have no running total.
 mod survey;
-/// FORMAT: the writer of a record.
+/// FORMAT: how a record identifies the client or migration that wrote it.
 pub mod writers;
 /// A command's uncommitted changes.
 mod uncommitted;
@@ -98,8 +98,8 @@ pub trait QueuedClient: Send + Sync {
     /// too.
     fn destination(&self) -> Option<SlotId>;
 
-    /// Takes from `key` what the client waits for. After [`Serving::Taken`] the caller must call
-    /// [`Self::finish`].
+    /// Serves the client by taking what it waits for from `key`, for example a list element. If the result is
+    /// [`Serving::Taken`], the caller must call [`Self::finish`].
     fn serve(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> Serving;
 
     /// Answers the client. `committed` is the result of `LockedSlots::commit`, and `reply_period` is the

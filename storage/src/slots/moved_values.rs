@@ -1,5 +1,6 @@
-//! FORMAT: the marks by which a replica moves a renamed value from one slot to another, and does not build it
-//! again. Each is the deletion of a key that never exists, in the system's database.
+//! FORMAT: marks in the log that let a replica move a renamed value from one slot to another in memory,
+//! instead of rebuilding the value from the log. Each mark is logged as the deletion of a key that never
+//! exists, in the system database.
 //!
 //! ```text
 //! in the source's slot:   ":leaves " number    Delete
@@ -68,14 +69,15 @@ impl Mark {
 #[derive(Default)]
 pub(super) struct MovedValues {
     taken: foldhash::HashMap<u64, Entry>,
-    /// The mark before the next mutation.
+    /// The mark that precedes the next mutation, if any.
     mark: Option<Mark>,
     /// The value has already been moved to its destination, so the remaining logged parts of it are skipped.
     is_placed: bool,
 }
 
 impl MovedValues {
-    /// Has the effect of [`Slot::apply`].
+    /// Applies a mutation with the same effect as [`Slot::apply`], but moves a marked value instead of
+    /// rebuilding it.
     pub(super) fn apply(
         &mut self,
         slot: &mut Slot,
@@ -87,8 +89,8 @@ impl MovedValues {
             return Ok(Applied::NOTHING);
         }
         match (self.mark.take(), mutation) {
-            // Do not skip changes of in-flight elements (popped, but not yet confirmed): those of the
-            // replaced key are deleted before the last mark.
+            // Do not skip changes of in-flight elements (popped, but not yet confirmed), because the replaced
+            // key's in-flight elements are deleted between the marks.
             _ if self.is_placed && database != DatabaseId::IN_FLIGHT => Ok(Applied::NOTHING),
             (Some(Mark::Leaves(number)), Mutation::Delete { key, .. }) => {
                 self.taken.extend(slot.take_entry(database, key)?.map(|entry| (number, entry)));

@@ -31,7 +31,8 @@ pub const MOVING: &[u8] = b":moving";
 pub const QUEUED: &[u8] = b":ordered";
 /// Key of the number that is added to the slot's fencing tokens.
 pub(crate) const TOKENS: &[u8] = b":tokens";
-/// Key that is set and deleted in one record, from which a standby learns the order of a slot's migrations.
+/// Key of a note that exists only in the log, because one record both sets and deletes it. A standby uses
+/// this note to learn the order of a slot's migrations.
 pub(crate) const ARRIVAL_TOKEN: &[u8] = b":arrival";
 
 /// Key of the note that the node is an import target (`server/src/follow/import.rs`). No slot migrates
@@ -121,7 +122,7 @@ impl TokenNote {
         Self { offset: offset.parse().unwrap_or(0), clock_ms: clock_ms.parse().unwrap_or(0) }
     }
 
-    /// The fencing token for the record after `newest`.
+    /// The fencing token for the slot's next record, given that its newest record has the sequence `newest`.
     pub(crate) fn next_token(self, newest: SlotSequence, base: TokenBase) -> i64 {
         let base = if sabotage::is_on(Switch::TokensUnsafe) { 0 } else { base.at(self.clock_ms).value() };
         base.saturating_add_unsigned(newest.next().0).saturating_add(self.offset)

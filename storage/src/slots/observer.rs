@@ -7,7 +7,7 @@ use crate::mutation::Mutation;
 /// A subscriber to every change of the slots, whether made by a local command or by a replicated record. The
 /// one exception: the target master of a migration does not report incoming data.
 pub trait ChangeObserver: Send + Sync {
-    /// This mutation has changed the slot, whose lock is held.
+    /// Called after `mutation` has changed the slot, while the slot's lock is held.
     fn changed(&self, slot: SlotId, mutation: &Mutation<'_>);
 
     /// All changes of one command or one record were reported. The locks of its slots are still held.
@@ -22,13 +22,14 @@ pub trait KeyEventListener {
     /// A request begins. The calls that follow report its effects.
     fn begins(&self, request: &[&[u8]]);
 
-    /// A mutation has changed something. `is_new`: there is one more key than before. `is_there`: the
-    /// mutation's key exists now.
+    /// Called after a mutation has changed something. `is_new` says whether the number of keys has grown by
+    /// one. `is_there` says whether the mutation's key exists now.
     fn changed(&self, database: DatabaseId, mutation: &Mutation<'_>, is_new: bool, is_there: bool);
 
     /// A command looked up a key that does not exist.
     fn missed(&self, database: DatabaseId, key: &[u8]);
 
-    /// The command has published a message, which belongs between the events before and after it.
+    /// Called when the command has published a message, so that the message keeps its order relative to the
+    /// key events.
     fn published(&self) {}
 }

@@ -20,7 +20,7 @@ const ADDITIONS_KEPT: usize = 4096;
 /// The elements that one command has popped from one key.
 pub struct Pop {
     pub(super) key: Arc<PoppedKey>,
-    /// The end of a list; `None` for a sorted set.
+    /// The end of the list from which the elements were popped; `None` for a sorted set.
     pub(super) end: Option<ListEnd>,
     /// [`PoppedKey::next_number`] at the time of the pop.
     pub(super) number: u64,
@@ -28,7 +28,8 @@ pub struct Pop {
     /// of the pop. If any of them has changed since, the pop may have been rolled back, and the key may have
     /// changed unnoticed.
     pub(super) made_in: (Epoch, u64, u64),
-    /// For each element: a length as u32, and that many bytes of [`read_entry`].
+    /// For each element: the length of its entry as a u32, followed by the entry, which [`read_entry`]
+    /// decodes.
     pub(super) bytes: Vec<u8>,
     /// Used instead of `bytes` when many elements were popped from a list. Holds the list's expiry time and
     /// the nodes that were removed from the list.
@@ -95,7 +96,7 @@ pub(super) fn read_entry(entry: &[u8]) -> Option<(u64, &[u8])> {
     entry.split_first_chunk().map(|(head, element)| (u64::from_le_bytes(*head), element))
 }
 
-/// A list at some moment; see [`super::LockedSlots::has_only_popped_since`].
+/// The state of a list at one point in time; see [`super::LockedSlots::has_only_popped_since`].
 #[derive(Clone)]
 pub struct ListMoment {
     pub(super) key: Arc<PoppedKey>,
@@ -113,7 +114,8 @@ pub(super) struct PoppedKey {
     /// The key's expiry time in ms since 1970, which is kept even after its last element was popped; 0 means
     /// no expiry.
     pub(super) expiry_ms: AtomicU64,
-    /// Counts the changes that have taken elements from the list and made no [`Pop`].
+    /// Counts the changes that have removed elements from the list in another way than by a [`Pop`] that can
+    /// be undone.
     pub(super) removals: AtomicU64,
     numbers: AtomicU64,
     /// The number of each addition to a sorted set, and the hash of its member.
@@ -121,7 +123,7 @@ pub(super) struct PoppedKey {
 }
 
 impl PoppedKey {
-    /// Counts pops and additions.
+    /// Returns the next sequence number. The key's pops and additions share this sequence.
     pub(super) fn next_number(&self) -> u64 {
         let number = self.numbers.load(Relaxed);
         self.numbers.store(number + 1, Relaxed);
@@ -192,7 +194,7 @@ impl PoppedKeys {
         }
     }
 
-    /// Makes all pops final.
+    /// Makes all pops final, so that they can no longer be undone.
     pub(super) fn forget_all(&mut self) {
         std::mem::take(&mut self.keys).values().for_each(|key| key.is_gone.store(true, Relaxed));
     }

@@ -42,8 +42,8 @@ pub fn prefetch_members(slots: &Slots, key: &[u8], members: &Members<'_>) {
     });
 }
 
-/// Prefetches the keys of the next few occupied slots from the number `from` on, for a command that reads
-/// them all. Returns the number of the slot at which to call it again.
+/// Prefetches the keys of the next few non-empty slots, starting at slot number `from`, for a command that
+/// reads them all. Returns the number of the slot at which to call it again.
 pub(super) fn prefetch_slots(slots: &Slots, database: DatabaseId, from: u16) -> u16 {
     let counts = &slots.counts(database).keys;
     // Prefetching helps only for a medium number of keys. Fewer keys stay in the CPU cache anyway. With more

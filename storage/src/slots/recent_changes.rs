@@ -58,7 +58,8 @@ impl RecentChanges {
         self.unread.max(self.changes.len()) < CHANGES_MAX
     }
 
-    /// The noted changes were appended to the log and end at `lsn`. Changes up to `safe_lsn` are forgotten.
+    /// Records that the tracked changes were appended to the log and end at `lsn`. Changes up to `safe_lsn`
+    /// are forgotten.
     pub(super) fn logged(&mut self, lsn: Lsn, safe_lsn: Lsn) {
         let unlogged = self.changes.iter_mut().rev().take_while(|(_, known)| *known == UNLOGGED);
         unlogged.for_each(|(_, known)| *known = lsn);

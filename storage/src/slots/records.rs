@@ -64,7 +64,8 @@ impl SlotRecords {
         }
     }
 
-    /// Adds a writer's note to the first record, or as a record before it.
+    /// Adds the note that identifies the writing client. The note goes into the first record, or into a new
+    /// record before it.
     #[cold]
     pub(crate) fn push_writer(&mut self, key: &[u8], record_size: usize) {
         let select = Mutation::Database { database: DatabaseId::SYSTEM };
@@ -152,7 +153,8 @@ impl SlotRecords {
     fn push_fragment(&mut self, fragment: Fragment<'_>) {
         if fragment.is_first() {
             self.end_record();
-            // The slot counts as changed only while its last record is not empty.
+            // Add a mutation without effect, because the slot counts as changed only while its last record is
+            // not empty.
             self.select(DatabaseId::ZERO);
         }
         self.full.push(RecordBytes::InMemory(fragment.encode(&[0; RECORD_HEADER_SIZE])));
@@ -209,7 +211,7 @@ impl SlotRecords {
             *sequence = sequence.next();
             group.records.push((header(slot, *sequence, stamp, *left > 0), record));
         }
-        // The slot counts as changed until `clear`.
+        // Add a mutation without effect, so that the slot counts as changed until `clear` is called.
         self.select(DatabaseId::ZERO);
     }
 
@@ -225,7 +227,7 @@ impl SlotRecords {
         self.database = DatabaseId::ZERO;
     }
 
-    /// Frees the memory that was kept for the next command, if it is more than this.
+    /// Frees the memory that was kept for the next command, if it exceeds `bytes`.
     pub(crate) fn keep_at_most(&mut self, bytes: usize) {
         if self.last.capacity() > bytes {
             *self = Self::default();

@@ -64,7 +64,7 @@ pub struct Slot {
     pub(crate) joiner: Joiner,
     /// Bytes of memory that the totals count for this slot.
     counted_bytes: usize,
-    /// An index follows the slot, so changes of its keys are noted in `touched`.
+    /// Whether a search index covers the slot. If so, changes of its keys are noted in `touched`.
     pub(super) is_indexed: bool,
     pub(super) touched: Option<Box<Touched>>,
     /// The time of the slot's newest command; see `set/time.rs`. Six bytes are enough until the year 10889,
@@ -304,7 +304,7 @@ impl Slot {
         self.note_record_from(Lsn::ZERO);
     }
 
-    /// A snapshot as of `sequence` is durable. The slot's later records begin at `lsn`, or above it.
+    /// Notes that a snapshot as of `sequence` is durable. Later records of the slot begin at or above `lsn`.
     pub fn mark_snapshotted(&mut self, sequence: SlotSequence, lsn: Lsn) {
         debug_assert!(sequence <= self.sequence);
         self.unsnapshotted_from = None;
@@ -645,7 +645,7 @@ impl Slot {
         self.first.watchers.is_some() || self.has_others()
     }
 
-    /// As [`Self::watchers`], to change them; created when there are none.
+    /// Like [`Self::watchers`], but mutable, and creates the set of watchers if it is missing.
     pub(super) fn add_watcher(&mut self, database: DatabaseId) -> &mut Watchers {
         self.database(database).watchers.get_or_insert_default()
     }

@@ -4,7 +4,7 @@
 //! It is a reader-writer lock that is split into parts, so that workers share no cache line (Linux's "big
 //! reader lock"). A command with one slot holds one part, its *stripe*, as a reader. A command with several
 //! slots needs no stripe. The multi-slot lock keeps such a command out, because a command that closes the
-//! stripes also holds the multi-slot lock.
+//! stripes (locks all of them exclusively) also holds the multi-slot lock.
 //!
 //! A command enters its stripe *after* it has locked its slot, and never waits for a stripe while it holds a
 //! slot. So a script that holds slots can close the stripes, and can lock any slot afterwards.
@@ -61,7 +61,7 @@ impl Stripes {
         self.0.each_ref().map(|stripe| stripe.0.write())
     }
 
-    /// Whether no command is closing the stripes, or has closed them.
+    /// Whether no command has locked the stripes exclusively, or is in the process of doing so.
     pub(super) fn are_open(&self) -> bool {
         !self.0[0].0.is_locked_exclusive()
     }

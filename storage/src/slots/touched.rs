@@ -10,7 +10,7 @@ use crate::mutation::Mutation;
 use crate::mutations_of;
 
 thread_local! {
-    /// How many keys this thread has noted.
+    /// How many changed keys this thread has recorded.
     static NOTED: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -28,12 +28,13 @@ pub(super) struct Touched {
     pub shown: Option<Shown>,
 }
 
-/// A part of [`Touched`] that a rollback has to take out of the indexes again.
+/// The uncommitted changes in [`Touched`] that are already in the search indexes. A rollback has to remove
+/// them again.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Shown {
     /// Number of entries at the beginning of the list of changed keys that were already put into the indexes.
     pub keys: usize,
-    /// Any key.
+    /// Whether the indexes were told that any key of the slot may have changed.
     pub is_replaced: bool,
 }
 

@@ -9,7 +9,8 @@ use super::writers::WriterNumber;
 use crate::log::long_group::{SpaceClaim, SpillFile};
 use crate::platform::locks::{MappedMutexGuard, Mutex, MutexGuard};
 
-/// Records up to this many bytes are accepted without a look at the disk: the log has a reserve for them.
+/// Records up to this many bytes are accepted without checking the free disk space, because the log's reserve
+/// has room for them.
 const UNCHECKED_BYTES: usize = 64 << 10;
 
 /// Why a change was refused. The refused change has not been made, and the command must make no further one.
@@ -27,7 +28,7 @@ pub enum Refusal {
     /// The change would exceed the memory margin, which is twice `maxmemory` plus 128 MiB.
     #[error("the change does not fit into memory")]
     NoMemory,
-    /// The change needs a higher format level.
+    /// The change needs a higher format level, which is enabled only when the upgrade is finished.
     #[error("{}", holdfast_ids::UPGRADE_UNFINISHED)]
     UpgradeUnfinished,
 }
@@ -45,7 +46,7 @@ pub(super) struct Uncommitted {
     pub(super) claim: Option<SpaceClaim>,
     /// By how many bytes the data have grown, as of the last `LockedSlots::count_memory`.
     pub(super) grown_bytes: i64,
-    /// The writer of the changes.
+    /// Identifies who made the changes, such as a client or a migration.
     pub(super) writer: WriterNumber,
     /// The keys added by uncommitted changes, tracked only for databases whose size or keys a command has
     /// asked for. Methods that take `&self` fill this field, so it needs a lock, but no other thread takes

@@ -29,7 +29,7 @@ impl LockedSlots<'_> {
         self.held[position].slot.unwatch(self.database, key, flag);
     }
 
-    /// Queues a client that is blocked on `key`, behind all with a lower number.
+    /// Queues a client that is blocked on `key`, behind all clients with a lower `number`.
     pub fn enqueue_client(&mut self, key: &[u8], number: u64, client: &QueuedClientRef) {
         self.add_watcher(key).enqueue_client(key, number, client);
     }

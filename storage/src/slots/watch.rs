@@ -61,7 +61,7 @@ impl Watchers {
         }
     }
 
-    /// Queues a client that is blocked on `key`, behind all with a lower number.
+    /// Queues a client that is blocked on `key`, behind all clients with a lower `number`.
     pub fn enqueue_client(&mut self, key: &[u8], number: u64, client: &QueuedClientRef) {
         let queue = self.queues.entry(key.into()).or_default();
         if let Err(place) = queue.clients.binary_search_by_key(&number, |(number, _)| *number) {
@@ -113,7 +113,8 @@ impl Watchers {
         std::mem::take(&mut self.changed_keys)
     }
 
-    /// The queue of `key` is being served: the key's next change is reported again.
+    /// Notes that the clients blocked on `key` are being served, so that the key's next change is reported
+    /// again.
     pub fn mark_served(&mut self, key: &[u8]) {
         if let Some(queue) = self.queues.get_mut(key) {
             queue.has_changed = false;
@@ -148,8 +149,8 @@ impl Watchers {
         }
     }
 
-    /// Reports the key only to its blocked clients: its value is unchanged, but what a client may take from
-    /// it has changed.
+    /// Reports a change of the key to its blocked clients, but not to clients that WATCH it. Used when the
+    /// key's value is unchanged, but what a blocked client may take from it has changed.
     pub fn touch_for_blocked(&mut self, key: &[u8]) {
         if let Some(queue) = self.queues.get_mut(key)
             && !std::mem::replace(&mut queue.has_changed, true)

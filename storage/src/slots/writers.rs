@@ -25,8 +25,8 @@ use super::moved_values::Mark;
 use crate::log::{RecordHeader, RecordKind, RecordView};
 use crate::mutation::{DecodeError, DeleteReason, Joiner, Mutation, decode_body};
 
-/// A client's record is written at most this long after the client's latest note. So to identify all writers,
-/// a reader must start this much earlier in the log.
+/// A client's record is written at most this long after the latest note in the log that identifies the
+/// client. So to identify all writers, a reader must start this much earlier in the log.
 pub const NOTE_LASTS_MS: u64 = 10_000;
 
 const NOTE: &str = ":writer ";
@@ -38,7 +38,7 @@ const NAME_CHARACTERS_MAX: usize = 100;
 pub struct WriterNumber(u8);
 
 impl WriterNumber {
-    /// The record belongs to a migration: it has a note, or data that another shard's clients have written.
+    /// The record was written by a slot migration. It contains a migration note, or data from another shard.
     pub const MOVING: Self = Self(1);
     /// The record ends the migration by which the slot has come to this shard.
     pub const MOVED_HERE: Self = Self(2);
@@ -74,7 +74,7 @@ impl WriterNumber {
     }
 }
 
-/// A client that has written.
+/// A client that has written records.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Writer {
     /// Its IP address.
@@ -110,7 +110,7 @@ impl fmt::Display for Writer {
     }
 }
 
-/// The note with this key.
+/// The mutation that logs a writer's note with this key.
 pub(crate) fn note(key: &[u8]) -> Mutation<'_> {
     Mutation::Delete { key: key.into(), reason: DeleteReason::Command }
 }
@@ -125,7 +125,7 @@ pub struct Changes<'r> {
     pub writer: Option<Arc<Writer>>,
 }
 
-/// Reads the records of one log, in their order, and knows their writers.
+/// Reads the records of one log in order, and keeps track of which client wrote each record.
 pub struct ChangeReader {
     writers: [Option<Arc<Writer>>; 128],
     joiner: Joiner,

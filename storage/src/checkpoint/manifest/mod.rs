@@ -4,10 +4,10 @@
 //! from the snapshot files, which are self-describing.
 //!
 //! So nothing relies on the small state (the sled database). A snapshot file is removed only when durable
-//! files contain newer snapshots of all its slots. Log is removed only after the directory's header has
-//! recorded the covered LSN, together with the snapshots' [`SlotSnapshotTally`]. At startup the node decides
-//! according to this table, in which the *stamp* is the summary and checksum that the small state stores with
-//! its rows:
+//! files contain newer snapshots of all its slots. Old log segments are removed only after the directory's
+//! header has recorded the covered LSN, together with the snapshots' [`SlotSnapshotTally`]. At startup the
+//! node decides according to this table, in which the *stamp* is the summary and checksum that the small
+//! state stores with its rows:
 //!
 //! | small state | snapshot files | meaning and action |
 //! |---|---|---|
@@ -148,7 +148,7 @@ impl Manifest {
         let mut found = slot_snapshot_files::list(&directory, true)?;
         remove_void(&directory, &mut found, snapshots_from)?;
         // A process that died before it could sync the directory may have left file names that are not
-        // durable. Rows must not refer to such files.
+        // durable. The manifest's rows must not refer to such files.
         files::sync_directory(&directory).map_err(slot_snapshot_files::io_error("sync", &directory))?;
 
         let (state, known) = open_or_replace_state(&dir)?;
@@ -178,7 +178,8 @@ impl Manifest {
     pub fn open_void(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
         let newest_known = match NodeState::open(&dir.state()) {
             Ok((_, rows)) => rows.newest_file,
-            // [`Self::open`] gets the same error below, and rebuilds the state.
+            // Ignore the error here: [`Self::open`] gets the same error below, and rebuilds the state
+            // database.
             Err(_) => 0,
         };
         let found = slot_snapshot_files::list(&dir.snapshots(), false)?;
@@ -211,7 +212,7 @@ impl Manifest {
         Ok(Self { dir, directory, state, current, next_file })
     }
 
-    /// A copy of all rows, as of now.
+    /// Returns a copy of the manifest's current rows, one for each slot snapshot.
     pub fn rows(&self) -> SlotSnapshotRows {
         self.current.lock().rows.clone()
     }
@@ -301,9 +302,9 @@ impl Manifest {
         self.commit_locked(current, changes, newest_file)
     }
 
-    /// As [`Self::commit`], for slot snapshots that were copied into file `newest_file`. `was` has their old
-    /// rows and `moved` their new ones; `moved` may have fewer. A row that no longer matches `was` is left
-    /// unchanged.
+    /// Like [`Self::commit`], for slot snapshots that were copied into file `newest_file`. `was` contains
+    /// their old rows and `moved` their new rows; `moved` may contain fewer rows. If a row in the manifest no
+    /// longer matches `was`, it is left unchanged.
     ///
     /// # Errors
     /// As [`Self::commit`].
@@ -368,7 +369,8 @@ impl Manifest {
         self.working_state(&current.rows)?.put_snapshots(&after, current.rows.rows.keys().copied())?;
         current.rows = after;
         drop(current);
-        // This includes files that no row names, because damage may have prevented finding their rows.
+        // Remove all invalidated files, including those that the manifest does not list, because damage may
+        // have kept a file out of the manifest.
         match slot_snapshot_files::list(&self.directory, false) {
             Ok(found) => found.range(..first).for_each(|(number, _)| self.remove(*number)),
             Err(error) => {
@@ -433,7 +435,7 @@ fn files_of(rows: &SlotSnapshotRows) -> BTreeSet<u64> {
     rows.rows.values().map(|row| row.file).collect()
 }
 
-/// Removes the files that the directory's header declares void, before they are read.
+/// Removes the slot snapshot files that the directory's header declares invalid, so that they are never read.
 fn remove_void(
     directory: &Path,
     found: &mut BTreeMap<u64, u64>,
@@ -505,8 +507,8 @@ fn quarantine_state(dir: &DataDir) -> Result<Option<PathBuf>, ManifestError> {
     const BROKEN: &str = "state.broken";
     const BROKEN_BYTES: u64 = 64 << 20;
     let quarantined = dir.quarantine(&dir.state(), BROKEN)?;
-    // Limit the quarantined states, because on a full disk every attempt adds one. Deleting them is safe:
-    // they hold nothing that the slot snapshot files lack.
+    // Limit the size of the quarantined state databases, because on a full disk every attempt adds one.
+    // Deleting them is safe: all their information is also in the slot snapshot files.
     if let Err(error) = quarantine_limit::keep_within(&dir.quarantine_dir(), BROKEN, BROKEN_BYTES) {
         tracing::warn!(%error, "older quarantined copies of the state database could not be removed");
     }
@@ -518,7 +520,8 @@ fn tally_of(rows: &SlotSnapshotRows) -> SlotSnapshotTally {
     SlotSnapshotTally { slots: u16::try_from(rows.rows.len()).unwrap_or(u16::MAX), file_sum }
 }
 
-/// Describes how these rows fall short of the tally in the directory's header; `None` when they reach it.
+/// Describes which slot snapshots these rows lack, compared with the tally (the summary of the snapshots) in
+/// the directory's header. Returns `None` if the rows lack nothing.
 fn shortfall(dir: &DataDir, rows: &SlotSnapshotRows) -> Option<String> {
     let found = tally_of(rows);
     let noted = dir.identity().snapshots;
@@ -542,8 +545,8 @@ fn rebuild_if_stale(
     let directory = dir.snapshots();
     let refuse = |what| if may_lack_snapshots { Ok(()) } else { Err(lost(&directory, found, what)) };
     let newest = found.last_key_value().map_or(0, |(&newest, _)| newest);
-    // Check the tally too: a file's rows are written in batches, so even a stale state may name the newest
-    // file.
+    // Also check the tally (the header's summary of the snapshots). A file's rows are written in batches, so
+    // even a stale manifest may refer to the newest file.
     let seems_current = newest <= known.newest_file
         && (shortfall(dir, known).is_none() || sabotage::is_on(Switch::StaleIndexTrusted));
     // A missing slot snapshot is not necessarily lost. A newer snapshot, which the stored manifest lacks, may

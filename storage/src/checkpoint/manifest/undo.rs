@@ -16,7 +16,8 @@ impl Undo {
         newest_file: u64,
     ) -> Self {
         let replaced = if rows.rows.is_empty() {
-            // Built in one step, because single insertions in order would leave the tree's nodes half empty.
+            // Build the tree in one step, because inserting sorted rows one by one would leave its nodes half
+            // empty.
             rows.rows = changes.iter().copied().collect();
             changes.iter().map(|&(of, _)| (of, None)).collect()
         } else {

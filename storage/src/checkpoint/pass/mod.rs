@@ -37,8 +37,8 @@ pub type StoreChunks<'s> = &'s mut dyn FnMut(&mut SlotSnapshotBuilder) -> Result
 
 /// Provides the snapshots for a pass. Implemented by the owner of slots and log.
 pub trait SlotSource {
-    /// End of the log as far as it was applied to the slots: the slots have every record that ends at or
-    /// below this LSN.
+    /// The LSN up to which the log has been applied to the slots: the slots contain the changes of every
+    /// record that ends at or below this LSN.
     fn applied_lsn(&self) -> Lsn;
 
     /// Returns how many bytes were added to the log since it ended at `since`, and the maximum that may be
@@ -52,8 +52,8 @@ pub trait SlotSource {
     /// after [`Self::applied_lsn`].
     fn dirty_slots(&self) -> Vec<SlotId>;
 
-    /// `Some` on a full disk. The pass then works in stages: after each stage of this many slot snapshot
-    /// bytes, the log covered so far is released.
+    /// Returns a number of bytes if the disk is full. The checkpoint then works in stages: each time it has
+    /// written this many bytes of slot snapshots, the part of the log that they cover is released.
     fn stage_bytes(&self) -> Option<u64> {
         None
     }
@@ -104,7 +104,7 @@ pub trait SlotSource {
 /// Settings of a pass.
 #[derive(Clone, Copy, Debug)]
 pub struct PassSettings {
-    /// A file that has reached this size in bytes gets no further slot snapshot.
+    /// Once a file has reached this size in bytes, the next slot snapshot goes into a new file.
     pub file_size: u64,
     /// Whether slot snapshots are compressed.
     pub compression: Compression,
@@ -232,17 +232,17 @@ impl Checkpointer {
         Self { manifest, settings, progress: PassProgress::default(), pace: Pace::default() }
     }
 
-    /// The manifest to which it adds the slot snapshots.
+    /// The manifest to which this checkpointer adds the slot snapshots.
     pub fn manifest(&self) -> &Arc<Manifest> {
         &self.manifest
     }
 
-    /// A file that has reached this size in bytes gets no further slot snapshot.
+    /// Once a file has reached this size in bytes, the next slot snapshot goes into a new file.
     pub(crate) fn file_size(&self) -> u64 {
         self.settings.file_size
     }
 
-    /// The pace of its passes.
+    /// The setting that controls whether checkpoint passes pause for commands.
     pub fn pace(&self) -> &Pace {
         &self.pace
     }
@@ -279,8 +279,8 @@ impl Checkpointer {
 
     fn pass(&self, source: &impl SlotSource) -> Result<PassReport, PassError> {
         let horizon = source.applied_lsn();
-        // Checked before anything is written: if the log does not become safe, the slot snapshots are
-        // useless.
+        // Wait for the log before writing anything, because the slot snapshots are useless if the log does
+        // not become durable and committed.
         wait(source, horizon)?;
         let dirty = source.dirty_slots();
         let progress = &self.progress;
@@ -405,8 +405,8 @@ impl OpenFile {
 
     /// Adds the row of a slot snapshot in this file.
     fn add_row(&mut self, of: SlotSnapshotOf, row: SlotSnapshotRow) {
-        // Most simulated runs use few slots, but should also exercise several portions. Only the first
-        // portions are small, because each portion costs a pass over all rows.
+        // Most simulated runs use few slots, but should also test writing the rows in several batches. Only
+        // the first batches are small, because each batch requires iterating over all rows.
         let portion = if cfg!(feature = "simulation") && self.rows.len() < 16 { 8 } else { ROWS_AT_ONCE };
         match self.rows.last_mut() {
             Some(rows) if rows.len() < portion => rows.push((of, row)),

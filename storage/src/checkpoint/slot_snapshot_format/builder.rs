@@ -49,8 +49,8 @@ pub struct SlotSnapshotBuilder {
 impl SlotSnapshotBuilder {
     /// A builder of slot snapshots with this compression.
     pub fn new(compression: Compression) -> Self {
-        // Enough for most slots. Buffers that grow instead would leave partly used pages of many sizes in the
-        // allocator.
+        // The initial size of the buffers, which is enough for most slots. Growing the buffers step by step
+        // would leave partly used pages of many sizes in the allocator.
         const USUAL_BYTES: usize = 32 << 10;
         let raw = Vec::with_capacity(USUAL_BYTES);
         let chunks = Vec::with_capacity(USUAL_BYTES);
@@ -86,7 +86,8 @@ impl SlotSnapshotBuilder {
         self.extend(value);
     }
 
-    /// Begins a key, or with `is_more` a further part of its value. [`Self::extend`] must add `length` bytes.
+    /// Begins the entry of a key or, if `is_more` is true, an entry that continues the key's value. The
+    /// caller must then add `length` bytes with [`Self::extend`].
     pub fn begin_entry(&mut self, key: &[u8], expiry_ms: Option<u64>, length: usize, is_more: bool) {
         self.keys += u64::from(!is_more);
         put_entry_head(&mut self.raw, key, expiry_ms, length, is_more);
@@ -126,7 +127,8 @@ impl SlotSnapshotBuilder {
         (self.stamp.as_ref().expect("a slot snapshot was begun"), &self.chunks, size)
     }
 
-    /// Turns the entries into chunks: only whole chunks, or, with `to_the_end`, all of them.
+    /// Packs the buffered entries into chunks. A last, partly filled chunk is made only if `to_the_end` is
+    /// true.
     fn cut_chunks(&mut self, to_the_end: bool) {
         let stamp = self.stamp.expect("a slot snapshot was begun");
         let raw = std::mem::take(&mut self.raw);

@@ -203,8 +203,9 @@ impl Watermark {
         (1 + (self.counter + 1) % 2) * SECTOR as u64
     }
 
-    /// The counter from which to continue in a segment whose newest watermark is `own`. It is chosen so that
-    /// the next watermark does not overwrite `own`, which may be the segment's only watermark.
+    /// Returns the counter from which to continue in a segment whose newest watermark is `own`. The counter
+    /// selects the sector, and is chosen so that the next watermark does not overwrite `own`, which may be
+    /// the segment's only watermark.
     pub fn counter_beside(&self, own: &Self) -> u64 {
         let next_is_at = Self { counter: self.counter + 1, ..*self }.offset();
         if next_is_at == own.offset() { self.counter + 1 } else { self.counter }

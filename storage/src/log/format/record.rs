@@ -135,7 +135,7 @@ pub enum RecordFault {
     },
 }
 
-/// Spreads an LSN over 32 bits, to be mixed into a CRC.
+/// Hashes an LSN to 32 bits, which are combined with a record's CRC.
 const fn mix(lsn: Lsn) -> u32 {
     (lsn.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32
 }

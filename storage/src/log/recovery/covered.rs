@@ -38,8 +38,8 @@ impl Discarded {
     }
 }
 
-/// Rebuilds the header of the segment that begins at `first_lsn`, as far as its damaged `block` and its name
-/// allow.
+/// Rebuilds the header of the segment that begins at `first_lsn`, as far as this is possible from the damaged
+/// header `block` and the file name.
 pub(super) fn header_again(block: &[u8], first_lsn: Lsn, owner: Option<ShardId>) -> SegmentHeader {
     let history = SegmentHeader::history_in(block).unwrap_or_else(|| {
         if first_lsn == Lsn::ZERO { Vec::new() } else { vec![(Epoch::ZERO, Lsn(first_lsn.0 - 1))] }

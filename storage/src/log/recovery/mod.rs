@@ -72,12 +72,13 @@ pub struct FoundLog {
     pub history: EpochHistory,
     /// Why the log ends here; `None` when only unused space follows.
     pub torn: Option<String>,
-    /// End of the records, valid or not, that follow `end_lsn` in the newest segment (rows B, C, F). These
-    /// records are quarantined. Equal to `end_lsn` if nothing follows, or only old bytes of a recycled file.
+    /// End of the records, valid or not, that follow `end_lsn` in the newest segment (rows B, C and F of the
+    /// table in `rows.rs`). These records are quarantined. Equal to `end_lsn` if nothing follows, or only old
+    /// bytes of a recycled file.
     pub cut_end: Lsn,
     /// There are valid records between `end_lsn` and `cut_end`.
     pub has_valid_records_after_end: bool,
-    /// The machine's present boot.
+    /// The id of the machine's current boot.
     pub boot: BootId,
     /// Files of segments after the end of the log, which are to be quarantined (rows C and G of the table in
     /// `rows.rs`).
@@ -192,10 +193,10 @@ pub fn find_segments(
     Ok(found)
 }
 
-/// Whether a bad header `block` merely never reached the disk as a whole (row G), as opposed to being
-/// damaged. The previous segment, `before`, is sealed only after the new header is durable, and only then do
-/// watermarks cover records in the new segment. So if `before` is sealed, even a block of zeros is damage. It
-/// is also damage if the machine has not rebooted since the segment was made.
+/// Whether a bad header `block` merely never reached the disk as a whole (row G of the table in `rows.rs`),
+/// as opposed to being damaged. The previous segment, `before`, is sealed only after the new header is
+/// durable, and only then do watermarks cover records in the new segment. So if `before` is sealed, even a
+/// block of zeros is damage. It is also damage if the machine has not rebooted since the segment was made.
 pub(crate) fn is_half_made(block: &[u8], first_lsn: Lsn, before: &FoundSegment, boot: BootId) -> bool {
     let is_whole = block.len() as u64 == SEGMENT_HEADER_SIZE;
     let counts = |watermark: Watermark| watermark.durable_lsn > first_lsn;
@@ -278,7 +279,8 @@ fn read_records(
         };
         let next = found.segments.get(index + 1);
         let next_covered = next.filter(|next| next.header.first_lsn <= covered);
-        // If no next segment begins by the covered LSN, the log may resume at that LSN in this segment.
+        // If the next segment does not begin at or before the LSN that the slot snapshots cover, the log may
+        // resume at that LSN in this segment.
         let continues_here = end < covered && has_reached(segment, covered, durable);
         let place = Place {
             is_sealed_end: segment.sealed_end == Some(end),
@@ -318,8 +320,8 @@ fn read_records(
                         let is_history_whole = records > 0 || !found.discarded.is_first_damaged;
                         damage = Some(Damage { begins_at: end, is_history_whole });
                         found.discarded.is_first_damaged = true;
-                        // The records between the damage and the slot snapshots' end may say when an epoch
-                        // began.
+                        // The records between the damage and the LSN that the slot snapshots cover are still
+                        // scanned, because they may show where an epoch began.
                         scan.skip_covered(covered)?
                     }
                 };
@@ -361,7 +363,7 @@ fn read_records(
         start = end;
     };
     if let Some(start) = group.since {
-        // Row F.
+        // The last group of records is incomplete (row F of the table in `rows.rs`).
         found.torn = Some(GROUP_IS_OPEN.into());
         end = start;
         index = segment_with(&found.segments, start);
@@ -372,14 +374,14 @@ fn read_records(
         last.records -= group.held.iter().filter(|(lsn, _)| *lsn < next).count() as u64;
         last.end_lsn = end;
     }
-    // Segments after the end can no longer be reached.
+    // Segments after the log's end are no longer part of the log.
     let segments_after_end = found.segments.split_off(index + 1);
     found.segments_after_end.extend(segments_after_end.into_iter().map(|segment| segment.path));
     found.history.retain(|&(_, start)| start < end || start == Lsn::ZERO);
     found.end_lsn = end;
     found.discarded.segments.extend(found.segments.drain(..first_needed).map(|segment| segment.path));
     if found.discarded.is_first_damaged && end == covered {
-        // No record says in which epoch the log is.
+        // No record shows the log's current epoch, so take it from the newest slot snapshot.
         covered::note_epoch_before(&mut found.history, found.covered.epoch, covered);
         if damage.is_some() {
             covered::doubt_newest_epoch(&mut found.history, covered);
@@ -389,7 +391,7 @@ fn read_records(
 }
 
 /// Whether the log is known to reach `covered` within `segment`, so that it can resume there after damage
-/// (row J).
+/// (row J of the table in `rows.rs`).
 pub(crate) fn has_reached(segment: &FoundSegment, covered: Lsn, durable: Lsn) -> bool {
     covered <= durable && segment.sealed_end.is_none_or(|sealed_end| covered <= sealed_end)
 }

@@ -28,7 +28,7 @@ pub(super) enum Next {
     Here,
     /// The next segment does not begin where the records of the current segment end.
     Elsewhere,
-    /// A segment that was never finished ([`super::is_half_made`]).
+    /// The next segment's creation was interrupted by a crash ([`super::is_half_made`]).
     HalfMade,
     /// No other segment.
     Nothing,
@@ -38,7 +38,7 @@ pub(super) enum Next {
 /// and where that group began.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum OpenGroup {
-    /// None is open.
+    /// No group is unfinished.
     None,
     /// The unfinished group began at or above the durable watermark.
     AboveWatermark,

@@ -207,9 +207,10 @@ impl SegmentRepair<'_> {
         }
     }
 
-    /// If the lost record at `at` was an `EpochStart`, returns its epoch and `at`. The epoch is inferred from
-    /// the valid record that directly follows, when `history` lacks it. Without this entry, other members
-    /// would conclude that the logs diverge at `at`, and would send nothing from there on.
+    /// If the lost record at `at` began a new epoch (`EpochStart`), returns that epoch and `at`. When
+    /// `history` lacks the epoch, it is inferred from the valid record that directly follows. Without this
+    /// entry in the history, other members would conclude that the logs diverge at `at`, and would send no
+    /// records from that LSN on.
     fn epoch_begun_at(
         &self,
         at: Lsn,

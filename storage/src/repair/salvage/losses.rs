@@ -58,7 +58,7 @@ pub struct SlotWithGap {
     pub from_lsn: Lsn,
     /// When the first and the last of the left-out records were written.
     pub written_ms: (u64, u64),
-    /// Keys that they change.
+    /// The keys that the left-out records change.
     pub keys: Keys,
 }
 
@@ -82,8 +82,8 @@ pub struct Losses {
     /// Slots whose snapshot is damaged but that the log can rebuild, each with a description of the damage.
     /// They lose nothing, but a start does not rebuild them: only a salvage does.
     pub rebuilt: BTreeMap<SlotId, String>,
-    /// An error message if snapshot files are lost, together with the index that says which slots they
-    /// contained. Slots that this report does not list may then also be empty or outdated after the salvage.
+    /// An error message, set if snapshot files are lost and it is unknown which slots they contained. Slots
+    /// that this report does not list may then also be empty or outdated after the salvage.
     pub unknown_snapshots: Option<String>,
     /// Slots with records that were left out.
     pub slots: BTreeMap<SlotId, SlotWithGap>,

@@ -14,7 +14,8 @@
 //!
 //! Afterwards a snapshot is made of every slot, and a new log begins far beyond the end of the old log. So no
 //! other member mistakes the new log for the continuation of its own, and each member takes a full copy. In a
-//! cluster the new log begins without an epoch, so that a member that still holds records wins an election.
+//! cluster the new log begins without an epoch, so that any other member that still holds records wins an
+//! election against this node.
 //!
 //! A salvage may safely be interrupted. Each snapshot states the last record of the old log that it covers,
 //! so the snapshots are consistent with the old log as long as the new log does not exist. The next start

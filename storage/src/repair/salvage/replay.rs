@@ -172,8 +172,9 @@ impl<'s> SalvageReplay<'s> {
         // The log may end within a group, as after any crash. That command was not acknowledged.
         self.group.clear();
         for (slot, held) in std::mem::take(&mut self.broken) {
-            // The slot has no later record. Its part of the group is known to be complete only if every
-            // damaged range has a complete list of slots, and this slot is in none of them.
+            // The slot has no later record. The slot's records in the incomplete group are known to be
+            // complete only if, for every damaged range, all affected slots are known and this slot is not
+            // among them.
             let is_elsewhere = |place: &LostPlace| place.all_slots_known && !place.slots.contains(&slot);
             let is_whole = self.losses.places.iter().all(is_elsewhere);
             for (lsn, bytes) in held {
@@ -218,7 +219,7 @@ impl PastDamageVisitor for SalvageReplay<'_> {
     fn lost(&mut self, lost: LostPart, segment: &FoundSegment, bytes: &[u8]) {
         let mut keys = Keys::default();
         let mut slots = BTreeSet::new();
-        // Without the index, the report says that the slots are not known.
+        // If the segment's index cannot be read, the report says that the affected slots are not known.
         let seal = segment.read_seal().ok().flatten();
         if let Some(seal) = &seal {
             let length = if bytes.is_empty() { 0 } else { lost.to_lsn.since(lost.from_lsn) };

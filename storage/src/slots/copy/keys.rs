@@ -104,7 +104,7 @@ impl KeysCopy {
         self.to_skip.contains(key) || self.saved.get(&KeyInElement, key).is_some()
     }
 
-    /// Whether further parts of a value may follow.
+    /// Whether a large value is only partly copied, so that later steps may emit more parts of it.
     pub(super) fn has_open_values(&self) -> bool {
         !self.large.is_empty()
     }
@@ -118,7 +118,7 @@ impl KeysCopy {
         key.clone_into(&mut self.last_changed);
     }
 
-    /// Called before a mutation changes the key. A small value that has not been copied yet is saved now.
+    /// Called before a mutation changes `key`. A small value that has not been copied yet is saved now.
     /// Returns whether the key has a large value that is still being copied.
     pub(super) fn save(&mut self, keys: &Keyspace, key: &[u8]) -> bool {
         if self.is_ahead(key) && !self.is_skipped(key) {

@@ -13,14 +13,14 @@ use crate::types::table::Keyed;
 use crate::types::value_format::PartWriter;
 use crate::types::{Hash, Json, Set, SortedSet, ValueRef};
 
-/// A callback that receives the copied data of a keyspace: the key, its expiry, the value in the value
-/// format, and whether the value is a further part of a value emitted earlier. The callback gets ownership of
-/// a part, because a part may contain a huge element.
+/// A callback that receives the copied data of a keyspace. Its arguments are the key, its expiry, the encoded
+/// value, and whether the value continues a value emitted earlier. A part of a large value is passed as owned
+/// bytes, because it may contain a huge element.
 pub(super) type Emit<'e> = &'e mut dyn FnMut(&[u8], Option<u64>, Bin<'_>, bool);
 
 /// The progress of the copy of one large value.
 pub(super) struct LargeValueCopy {
-    /// The key when the copy began.
+    /// The key that held the value when the copy began.
     key: Box<[u8]>,
     expires_at_ms: Option<u64>,
     /// Where the value is now.

@@ -17,7 +17,8 @@ const NODES_PER_STEP: usize = if cfg!(test) { 2 } else { 256 };
 /// and those in `tail` in reverse.
 pub(super) struct ListWalk {
     head: VecDeque<SharedNode>,
-    /// The numbers of the nodes that are not shared yet. None of them is at an end of the list.
+    /// The numbers of the list's nodes that the copy does not share with the list yet. None of them is at an
+    /// end of the list.
     middle: Range<i64>,
     tail: Vec<SharedNode>,
     /// Approximate number of bytes that are left to copy, and of bytes that the list has dropped or changed
@@ -35,7 +36,7 @@ impl ListWalk {
         walk
     }
 
-    /// Shares `count` further nodes at each end.
+    /// Makes the copy share `count` more nodes with the list, at each end of the list.
     fn share(&mut self, list: &List, count: usize) {
         self.head.extend(self.middle.by_ref().take(count).map(|number| list.share_node(number)));
         self.tail.extend(self.middle.by_ref().rev().take(count).map(|number| list.share_node(number)));

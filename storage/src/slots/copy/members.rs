@@ -261,7 +261,8 @@ impl MembersWalk {
                     }
                 }
             }
-            // A large value arrives in parts, and the copy began between two of them.
+            // The mutation adds to a large value that is being restored in several parts, and the copy began
+            // between two of these parts.
             Mutation::RestoreMore { value: more, .. } => value_format::each_name(more, save),
             mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, List, Stream, Json) => {}
         }

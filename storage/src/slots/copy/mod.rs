@@ -82,12 +82,12 @@ pub(crate) struct SlotCopies {
     last: u32,
 }
 
-/// The part of a copy that covers one database.
+/// The progress of one copy in one database.
 struct Running {
     number: CopyNumber,
     /// The database when the copy began; the copied keys belong to it.
     database: DatabaseId,
-    /// The database in which these keys are now (SWAPDB).
+    /// The database in which these keys are now. It differs from `database` after a SWAPDB.
     current_database: DatabaseId,
     copy: KeysCopy,
     /// See [`SlotCopies::allow_cancel`].
@@ -137,7 +137,8 @@ impl SlotCopies {
         })
     }
 
-    /// Allows [`Self::give_way`] to end this copy.
+    /// Allows [`Self::give_way`] to abort this copy, when restarting the copy is cheaper than saving old data
+    /// for it.
     pub(crate) fn allow_cancel(&mut self, number: CopyNumber) {
         self.running.iter_mut().for_each(|running| running.gives_way |= running.number == number);
     }
@@ -257,8 +258,8 @@ impl SlotCopies {
             running.keys_bytes = running.keys_bytes.max(keys.memory_bytes());
             running.copy.begin_mutation(keys, mutation.key().unwrap_or_default());
         }
-        // A slow copy would keep a large deleted value in memory while the next value of that size is already
-        // being built.
+        // Consider aborting the copies, because a slow copy would keep a large deleted value in memory while
+        // the next value of that size is already being built.
         if let (mutations_of!(Replacing), Some(key)) = (mutation, mutation.key())
             && let Some((_, bytes)) = keys.entry_and_size(key)
         {

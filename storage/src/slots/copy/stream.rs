@@ -10,7 +10,8 @@ use crate::types::stream::items::{GroupItems, message_item};
 use crate::types::stream::{Group, Node, PENDING_BYTES, Remembered, Stream, StreamId};
 use crate::types::value_format::PartWriter;
 
-/// Entries are copied node by node. A node that is about to change is kept as it was.
+/// The progress of a stream's copy. Entries are copied node by node. The old contents of a node that is about
+/// to change are saved first.
 pub(super) struct StreamWalk {
     /// The stream's counters and its retention settings for idempotency records, encoded as items of the
     /// value format.
@@ -72,8 +73,8 @@ impl StreamWalk {
             let stream = stream.filter(|_| !self.only_kept);
             let present = stream.and_then(|stream| stream.entries().nodes_after(self.after).next());
             let kept = self.kept.first_key_value().map(|(base, node)| (*base, node));
-            // When a node is both in `kept` and in the stream, the kept one is taken, because it comes first
-            // here.
+            // When a node is both in `kept` and in the stream, the saved node from `kept` is chosen, because
+            // it comes first in this chain.
             let next = kept.into_iter().chain(present).min_by_key(|(base, _)| *base);
             let Some((base, node)) = next.filter(|(base, _)| *base <= self.end) else { return true };
             node.entries(base)

@@ -108,8 +108,8 @@ impl LockedSlots<'_> {
         }
         match self.apply_admitted::<RECORDS>(position, mutation, bytes, change) {
             Ok(applied) => {
-                // This is not done for mutations from another node, because that node's records already
-                // contain these effects.
+                // Skip this for mutations from another node, because that node's records already contain the
+                // effects on earlier pops of the key.
                 if self.held[position].slot.may_have_watchers() && applied.changed > 0 {
                     self.follow_pops(position, mutation)?;
                 }
@@ -176,7 +176,8 @@ impl LockedSlots<'_> {
         Ok(())
     }
 
-    /// Applies a mutation that has been admitted, and whose record takes at most `bytes`.
+    /// Applies a mutation that has passed the checks of [`Self::admits_mutation`], and that takes at most
+    /// `bytes` in a record.
     fn apply_admitted<const RECORDS: bool>(
         &mut self,
         position: usize,
@@ -246,7 +247,8 @@ impl LockedSlots<'_> {
         self.has_changes
     }
 
-    /// Sets the writer of the changes. Call it after the last change.
+    /// Sets the number that identifies who made the changes, such as a client or a migration. Call this after
+    /// the last change.
     #[inline]
     pub fn set_writer(&mut self, number: WriterNumber) {
         if self.has_changes {
@@ -274,7 +276,7 @@ impl LockedSlots<'_> {
         Ok(self.held[position].slot.next_token(self.log.token_base()))
     }
 
-    /// Makes the next fencing tokens of a held slot greater than `given`, unless they already are.
+    /// Ensures that all future fencing tokens of a locked slot are greater than `given`.
     pub fn raise_tokens(&mut self, id: SlotId, given: i64) -> Result<(), Refusal> {
         let position = self.position(id).expect("a command touches only the slots it holds");
         let note = TokenNote::of(self.notes(id));
@@ -307,7 +309,7 @@ impl LockedSlots<'_> {
         held.slot.change_watchers(self.database, |watchers| watchers.set_flags(key));
         if let Some(observer) = self.slots.observer().filter(|_| mutation.is_seen_by_clients(self.database)) {
             observer.changed(held.id, mutation);
-            // If the command has made changes, the commit does this instead.
+            // If the command has made changes, the commit notifies the observer instead.
             if !self.has_changes {
                 observer.changes_reported();
             }
@@ -332,7 +334,8 @@ impl LockedSlots<'_> {
         let mut changed: BTreeMap<_, _> = held.map(|(held, _)| (held.id, &mut *held.slot)).collect();
         let places: Vec<_> =
             changed.values().map(|slot| (slot.newest_lsn, slot.unsnapshotted_from())).collect();
-        // Loading marks a slot as replaced, but a rollback must not make the indexes begin anew.
+        // Loading marks a slot as completely replaced, which would rebuild its search indexes. A rollback
+        // must not cause that, so save the slots' previous marks.
         let touched: Vec<_> = changed.values_mut().map(|slot| slot.touched.take()).collect();
         let restored = restore(&mut changed);
         changed.values_mut().zip(touched).for_each(|(slot, touched)| slot.touched = touched);

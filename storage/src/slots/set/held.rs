@@ -88,9 +88,10 @@ impl<'a> Held<'a> {
     }
 }
 
-/// Held by a command that locks several slots. Commands lock their slots in ascending order, so that two of
-/// them cannot block each other. A script locks slots in any order while it runs, so no other command may
-/// hold one slot and wait for another meanwhile.
+/// The lock that a command holds in addition to its slots. A command that locks several slots takes this
+/// lock. Commands lock their slots in ascending order, so that two of them cannot block each other. A script
+/// locks slots in any order while it runs, so no other command may hold one slot and wait for another
+/// meanwhile.
 pub(super) enum MultiSlotLock<'a> {
     /// The command holds no slot.
     None,
@@ -110,7 +111,7 @@ pub(super) struct WaitPolicy<'p> {
 }
 
 impl<'p> WaitPolicy<'p> {
-    /// The policy of a command.
+    /// The wait policy that commands use: wait until `should_stop` returns `true`.
     #[inline]
     pub(super) fn until(should_stop: &'p dyn Fn() -> bool) -> Self {
         // An attempt lasts far longer than a command takes, because each new attempt begins at the end of the

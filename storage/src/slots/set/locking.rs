@@ -161,8 +161,8 @@ impl LockedSlots<'_> {
         self.held.push(added);
         self.scratch.make_room(&self.held, self.held.len() - 1);
         if !self.may_hold_any() {
-            // This is the command's first slot. A call of [`Slots::close_to_commands`] before this lock did
-            // not wait for this command, so read the flag again.
+            // This is the command's first slot. If [`Slots::close_to_commands`] was called before this lock
+            // was taken, that call did not wait for this command. So check again whether changes are allowed.
             self.may_change = self.slots.are_open_to_commands();
         }
         self.may_change &= !makes_commands_wait;

@@ -12,8 +12,8 @@ use crate::slots::copy;
 use crate::types::deferred_free::backlog_bytes;
 use crate::types::limits::{FIXED_MARGIN_BYTES, MAXMEMORY};
 
-/// How much of the 128 MiB in the memory margin (twice `maxmemory` plus 128 MiB) data may use. The program
-/// and its buffers need the rest.
+/// The memory margin is twice `maxmemory` plus 128 MiB. Data may use this many bytes of the 128 MiB; the
+/// program and its buffers need the rest.
 const SPARE_BYTES: usize = 32 << 20;
 /// Allocations up to this size are always allowed, even on a node whose `maxmemory` was set far below the
 /// size of its data.
@@ -67,8 +67,8 @@ fn wait_until_garbage_is_below(bytes: usize) {
     }
 }
 
-/// By how many bytes the process may grow: up to the margin, and further as far as its machine and its
-/// control groups have memory.
+/// By how many bytes the process may grow. It may grow up to the memory margin, and beyond the margin as long
+/// as the machine and the process's cgroups have memory available.
 fn growth_left() -> usize {
     /// Memory that is set aside for the program's code, and for the log's buffers while a result is stored.
     const RESERVED_BYTES: usize = 48 << 20;

@@ -4,7 +4,7 @@
 mod held;
 /// How a command gets its locks.
 mod locking;
-/// Keeps time from running backwards for a key.
+/// Ensures that a command never sees an earlier time than the previous command on the same slot.
 mod time;
 /// Whether the log's disk has space for a change.
 mod room;
@@ -20,7 +20,7 @@ mod changes;
 mod popping;
 /// Changes of whole values.
 mod whole_values;
-/// FORMAT: values that arrive in pieces.
+/// FORMAT: large values that `HF.RESTORE` receives in several requests.
 pub mod pieces;
 /// Changes of whole databases.
 mod whole_databases;
@@ -54,9 +54,10 @@ use crate::types::ValueRef;
 pub use held::held_slots_walked;
 use held::{Held, HeldSlots, MultiSlotLock};
 
-/// Number of slots for which a worker keeps the records' memory from one command to the next.
+/// Number of slots for which a worker keeps its record buffers from one command to the next.
 const KEPT_SLOTS: usize = 2048;
-/// The first slots of a command may each keep some ten kilobytes. The others keep [`KEPT_BYTES_OF_REST`].
+/// The record buffers of this many slots may each keep some ten kilobytes between commands. Those of further
+/// slots keep at most [`KEPT_BYTES_OF_REST`].
 const FIRST_SLOTS: usize = 64;
 const KEPT_BYTES_OF_REST: usize = 1024;
 /// Up to this many held slots, a slot is found by linear search.
@@ -77,7 +78,7 @@ pub struct Scratch {
     /// The LSN up to which the log was safe when this worker last checked. It is used only to decide whether
     /// calling [`LockedSlots::lsn_of_keys`] is worth the work.
     safe_lsn: Lsn,
-    /// Keys may be changed although the node is an import target.
+    /// Whether the command may change keys even though the node is an import target.
     is_of_import: bool,
     stripe: Stripe,
     /// See [`LockedSlots::expect_pop`].
@@ -132,17 +133,17 @@ pub struct LockedSlots<'a> {
     now_ms: u64,
     /// The database that the command uses.
     pub(super) database: DatabaseId,
-    /// The newest LSN of the slots that were read without being held.
+    /// The highest LSN of the slots that the command has read without keeping them locked.
     visited_lsn: Cell<Lsn>,
     lookups: Cell<Lookups>,
     /// Whether commands may change the slots ([`Slots::close_to_commands`]).
     may_change: bool,
-    /// The present command may be refused, because it has changed nothing yet.
+    /// Whether the current command may still be refused, because it has changed nothing yet.
     may_refuse: bool,
     /// The command has changed something that is not in the log yet.
     has_changes: bool,
     listener: Option<&'a dyn KeyEventListener>,
-    /// Released after the slots.
+    /// This lock is released after the slots' locks.
     multi_slot_lock: MultiSlotLock<'a>,
 }
 
@@ -164,9 +165,9 @@ pub struct SlotSize {
 pub enum NotHeld {
     /// This node does not serve the slot.
     NotServed,
-    /// Another command may be waiting for a slot that this command holds. Or the slot is being handed over to
-    /// another shard. A command normally waits for a handover by being run again, but this command has
-    /// already changed something.
+    /// The slot cannot be locked now, for one of two reasons. Another command may be waiting for a slot that
+    /// this command holds. Or the slot is being handed over to another shard, and this command cannot be
+    /// retried after the handover because it has already changed something.
     Busy,
 }
 
@@ -247,7 +248,7 @@ impl LockedSlots<'_> {
         self.position_among_several(key)
     }
 
-    /// The clients that wait for changes in the slot of `key`, to add one.
+    /// Returns the watching and blocked clients of the slot of `key`, so that the caller can add a client.
     pub(super) fn add_watcher(&mut self, key: &[u8]) -> &mut Watchers {
         let position = self.position_of_key(key);
         let Held { id, slot } = &mut self.held[position];
@@ -301,7 +302,8 @@ impl LockedSlots<'_> {
         self.keyspace(key).expiry_ms(key).filter(|&at_ms| at_ms > self.now_ms)
     }
 
-    /// Adds expired keys of a held slot to `out`, until it has `limit`; the caller deletes them.
+    /// Adds expired keys of a locked slot to `out`, until `out` contains `limit` keys. The caller deletes
+    /// them.
     pub fn take_expired(&mut self, id: SlotId, limit: usize, out: &mut Vec<Box<[u8]>>) {
         let position = self.position(id).expect("a command touches only the slots it holds");
         self.held[position].slot.keyspace(self.database).collect_expired(self.now_ms, limit, out);
@@ -402,7 +404,8 @@ impl LockedSlots<'_> {
         added.slots.range(from..).chain(&added.slots).next().copied()
     }
 
-    /// The command has seen data that were changed or read at this LSN: its reply has to wait for it.
+    /// Records that the command has seen data as of `lsn`, so that its reply waits until the log is safe up
+    /// to that LSN.
     pub fn note_shown_lsn(&self, lsn: Lsn) {
         self.visited_lsn.set(self.visited_lsn.get().max(lsn));
     }
@@ -423,7 +426,7 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// The LSN for which a reply that shows the held slots has to wait, when the command has changed nothing.
+    /// The LSN that a reply must wait for, if the command has only read its locked slots.
     pub fn newest_lsn(&self) -> Lsn {
         self.held.iter().map(|held| held.slot.newest_lsn).max().unwrap_or_default()
     }
@@ -474,8 +477,7 @@ impl LockedSlots<'_> {
         self.log.positions().reply_period()
     }
 
-    /// The point for which a reply that shows the held slots has to wait, when the command has changed
-    /// nothing.
+    /// The position in the log that a reply must wait for, if the command has only read its locked slots.
     pub fn reply_point(&self) -> crate::log::ReplyPoint {
         crate::log::ReplyPoint { lsn: self.newest_lsn(), reply_period: self.reply_period() }
     }
@@ -508,7 +510,8 @@ impl LockedSlots<'_> {
         self.held.iter().any(|held| held.slot.migration_phase == MigrationPhase::Arriving)
     }
 
-    /// Whether a held slot is on its way to or from another shard, or has not been cleaned up since.
+    /// Whether a locked slot is migrating to or from another shard, or has not been cleaned up after a
+    /// migration.
     pub fn has_moving(&self) -> bool {
         let has_note = |slot: &Slot| slot.keyspace(DatabaseId::SYSTEM).contains(notes::MOVING, 0);
         self.held.iter().any(|held| held.slot.migration_phase != MigrationPhase::None || has_note(&held.slot))

@@ -1,7 +1,7 @@
 //! FORMAT: a value that arrives in pieces (HF.RESTORE). It grows under its own name in
 //! [`DatabaseId::UNFINISHED`], where no client sees it, and the last piece moves it to its database. Each
-//! piece is logged like any write, so the sender goes on at the next master after a failover. A string beside
-//! the value says how far the sender has come. Both expire when the pieces stop coming.
+//! piece is logged like any write, so after a failover the sender can continue with the new master. A
+//! separate string key stores the transfer's progress. Both keys expire when no more pieces arrive.
 //!
 //! ```text
 //! progress = transfer u64 | number of the next piece u64 | the tail of the next part      little endian
@@ -32,8 +32,8 @@ pub enum Piece<'p> {
     Begin,
     /// Bytes of a string, from this offset on.
     Text(usize, &'p [u8]),
-    /// If a part of a collection is longer than a piece, the rest of the part (its tail) is sent separately.
-    /// These are bytes of that tail, from this offset on.
+    /// Bytes of a tail, from this offset on. When an encoded part of a collection is too long for one
+    /// request, its excess bytes (the tail) are sent separately.
     Tail(usize, &'p [u8]),
     /// A part of a collection, in the value format, without its tail.
     Part(&'p [u8]),
@@ -48,12 +48,12 @@ pub enum Piece<'p> {
     Drop,
 }
 
-/// Why a piece was not taken.
+/// Why a piece of a transferred value was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PieceFault {
     /// Earlier pieces are missing, so the sender has to begin again.
     Stale,
-    /// The pieces make no value that a key can hold.
+    /// The received pieces do not form a valid value.
     Invalid,
     /// The piece needs more memory than is left.
     NoRoom,
@@ -77,7 +77,7 @@ pub struct Transfer<'t> {
     /// A key in the same slot under which the transfer's progress is stored. It must not be the `key` of any
     /// transfer.
     pub progress_key: &'t [u8],
-    /// The sender's random number.
+    /// A random number that the sender has chosen to identify the transfer.
     pub id: u64,
 }
 
@@ -89,7 +89,7 @@ pub fn for_each_piece<E>(
     value: ValueRef<'_>,
     mut each: impl FnMut(Piece<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
-    /// The last bytes come first, so that the receiver allocates once.
+    /// Send the last bytes first, so that the receiver allocates the full length at once.
     fn backwards(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
         bytes.chunks(PIECE_BYTES).enumerate().rev().map(|(index, bytes)| (index * PIECE_BYTES, bytes))
     }
@@ -143,7 +143,7 @@ impl LockedSlots<'_> {
             _ => None,
         };
         let progress = progress.and_then(<[u8]>::split_first_chunk);
-        // The name and the progress take memory, too.
+        // The key's name and the progress key take memory, too.
         let lacks_room = key.len() as u64 >= room && !self.keyspace(key).contains(key, 0);
         match (piece, progress.map(|(next, tail)| (u64::from_le_bytes(*next), tail))) {
             (Piece::Drop, progress) => {
@@ -211,7 +211,7 @@ impl LockedSlots<'_> {
             return Err(PieceFault::NoRoom);
         }
         if length == 0 {
-            // This tells a reader of a quarantined log that the log has all of the string.
+            // This mutation tells a reader of a quarantined log that the log contains the whole string.
             self.mutate(&Mutation::SetString {
                 key: key.into(),
                 value: b""[..].into(),
@@ -228,7 +228,8 @@ impl LockedSlots<'_> {
         } else {
             Mutation::Restore { key: key.into(), value: part.into(), expiry: Expiry::Clear }
         };
-        // The score -0 marks the key of a partitioned sorted set, which no client may forge.
+        // Reject the score -0: it marks the key of a partitioned sorted set, and a client must not be able to
+        // forge that mark.
         if !value_format::has_negative_zero(part)
             && self.try_mutate_in(SlotId::from_key(key), &mutation)?.is_ok()
         {

@@ -31,7 +31,7 @@ fn pieces<T>(items: impl Iterator<Item = T>) -> impl Iterator<Item = SmallList<T
 }
 
 impl LockedSlots<'_> {
-    /// The next command's pop is to be kept for [`Self::take_pop`].
+    /// Announces that the next command's pop must be remembered, so that [`Self::take_pop`] can return it.
     pub fn expect_pop(&mut self) {
         self.scratch.expects_pop = true;
     }
@@ -74,7 +74,7 @@ impl LockedSlots<'_> {
         Ok(())
     }
 
-    /// As [`Self::remove_ranks`], for members that a client gets.
+    /// Like [`Self::remove_ranks`], for members that are popped and returned to a client.
     pub fn pop_members(&mut self, key: &[u8], ranks: Range<usize>) -> Result<(), Refusal> {
         let mut pop = self.begin_pop(key, None);
         if let (Some(pop), Some(ValueRef::SortedSet(set))) = (&mut pop, self.keyspace(key).peek(key, 0)) {
@@ -91,8 +91,9 @@ impl LockedSlots<'_> {
         Ok(())
     }
 
-    /// Removes the members with these ranks from a sorted set, which must have them. A few short members are
-    /// logged by name, which tells a reader of the log more.
+    /// Removes the members with these ranks from a sorted set, which must contain them. If the members are
+    /// few and short, they are logged by name instead of by rank, which is more informative for a reader of
+    /// the log.
     pub fn remove_ranks(&mut self, key: &[u8], ranks: Range<usize>) -> Result<Applied, Refusal> {
         const NAMED_MAX: usize = 8;
         const NAME_BYTES_MAX: usize = 96;
@@ -263,8 +264,8 @@ impl LockedSlots<'_> {
         Ok(())
     }
 
-    /// Runs `work`, which renames or copies a value to a key that does not exist. Because nothing is
-    /// replaced, the elements of pops that have emptied a list of that name may still return.
+    /// Runs `work`, which renames or copies a value to a key that does not exist. Nothing is replaced, so if
+    /// earlier pops have emptied a list of that name, their elements may still be put back.
     pub fn fill_free_name(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<(), Refusal>,
@@ -326,7 +327,7 @@ impl LockedSlots<'_> {
         self.change_in_flight(&Mutation::HashSet { key: key.into(), pairs })
     }
 
-    /// Notes what a command's mutation means for the pops of its keys.
+    /// Updates the pops that can still be undone, according to what a command's mutation does to their keys.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub(super) fn follow_pops(&mut self, position: usize, mutation: &Mutation<'_>) -> Result<(), Refusal> {
         let Some(key) = mutation.key().filter(|_| self.database.is_selectable()) else { return Ok(()) };

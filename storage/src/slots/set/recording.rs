@@ -1,4 +1,5 @@
-//! Adds mutations to a command's records, and keeps long records out of memory.
+//! Adds mutations to a command's records, and moves the records to a temporary file when they become too long
+//! for memory.
 
 use holdfast_ids::DatabaseId;
 

@@ -15,7 +15,7 @@ use crate::slots::moved_values::{MARKED_BYTES_MIN, Mark, MovedValues};
 use crate::slots::stripes::Stripe;
 use crate::slots::{ReplayError, Slots, indexer};
 
-/// The records of the group with which `bytes` begin, at `lsn`.
+/// The records of the first group in `bytes`, which begin at `lsn`.
 fn group_at(bytes: &[u8], lsn: Lsn) -> impl Iterator<Item = RecordView<'_>> {
     let mut next = Some((bytes, lsn));
     std::iter::from_fn(move || {
@@ -149,7 +149,8 @@ impl Slots {
         slot.apply_record_by(record, self.observer(), |slot, database, mutation| {
             moved.apply(slot, database, mutation)
         })?;
-        // A checkpoint has to notice that a long group makes the data grow.
+        // Update the memory total after each record, so that a running checkpoint notices when a long group
+        // makes the data grow.
         self.update_memory(slot);
         Ok(())
     }

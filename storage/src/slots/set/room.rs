@@ -23,15 +23,15 @@ impl LockedSlots<'_> {
         self.finds_room_for(bytes)
     }
 
-    /// Checks the disk's free space, unless the command has already changed something: a half-done command
-    /// would be worse than records that wait for space.
+    /// Checks the disk's free space, unless the command has already changed something. In that case it is
+    /// better to let the records wait for space than to leave the command half done.
     #[cold]
     fn finds_room_for(&mut self, bytes: usize) -> Result<(), Refusal> {
         if !self.may_refuse {
             return Ok(());
         }
         let wanted = self.scratch.uncommitted.record_bytes + bytes;
-        // Long records are on the disk twice while the log takes them from their temporary file.
+        // Long records need disk space twice while they are copied from their temporary file into the log.
         let spilled = self.scratch.uncommitted.spilled.as_ref().map_or(0, |spilled| spilled.0.len());
         let to_spill =
             |all: usize| if all > self.log.group_size() { (all as u64).saturating_sub(spilled) } else { 0 };

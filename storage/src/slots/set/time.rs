@@ -1,6 +1,6 @@
-//! Keeps time from running backwards for a key. A command reads the clock before it gets its locks, so a
-//! command that has read a later time can overtake it. Each slot therefore remembers the time of its newest
-//! command, and no later command of the slot runs at an earlier time.
+//! Ensures that the time never seems to run backwards for a key. A command reads the clock before it gets its
+//! locks, so a command that has read a later time can overtake it. Each slot therefore remembers the time of
+//! its newest command, and no later command of the slot runs at an earlier time.
 
 use std::sync::atomic::Ordering;
 
@@ -33,8 +33,8 @@ impl Slot {
 }
 
 impl LockedSlots<'_> {
-    /// Advances the command's time to that of the newest command of its slots. A command that judges expiry
-    /// calls this once, before it reads a key.
+    /// Advances the command's time to the time of the newest command on any of its slots. A command that
+    /// checks expiry calls this once, before it reads a key.
     #[inline(always)]
     pub fn settle_time(&mut self) {
         if self.held.len() == 1 && !self.may_hold_any() && self.held[0].slot.time_ms() <= self.now_ms {

@@ -54,7 +54,8 @@ impl LockedSlots<'_> {
         let slots = self.slots;
         let counted = databases.iter().chain([&DatabaseId::IN_FLIGHT]);
         let mut ids: Vec<_> = counted.flat_map(|database| slots.counts(*database).keys.occupied()).collect();
-        // The reply shows that the other slots have no keys.
+        // The reply reveals that the other slots have no keys, so it must wait for the records that emptied
+        // them.
         self.note_shown_lsn(slots.emptied_lsn());
         if self.has_changes {
             // The key counts do not include the keys that this command has added yet, so add the held slots.

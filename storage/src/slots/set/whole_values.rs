@@ -37,8 +37,8 @@ impl LockedSlots<'_> {
         let is_marked = bytes
             >= if matches!(value, ValueRef::String(_)) { self.log.record_size() } else { MARKED_BYTES_MIN };
         self.admits(from.len() + to.len() + bytes)?;
-        // The size of the uncommitted records grows with each change, so using it as the number orders a
-        // group's values by their moves.
+        // Number the moved value by the current size of the uncommitted records. That size grows with each
+        // change, so later moves in a group get higher numbers.
         let number = self.uncommitted_record_bytes() as u64;
         let mark = |data: &mut Self, position: usize, mark: Mark| {
             if is_marked {
@@ -80,7 +80,8 @@ impl LockedSlots<'_> {
         self.put_recorded(key, expiry, |keys| keys.put_value(key, value, expiry))
     }
 
-    /// Lets `put` replace the value of `key` by one that is in the records already.
+    /// Calls `put` to replace the value of `key` with a value that has already been added to the command's
+    /// records.
     fn put_recorded(
         &mut self,
         key: &[u8],
