@@ -92,7 +92,7 @@ fn parse_occurrence(text: &str) -> Result<Occurrence, &'static str> {
     match text {
         "first" => Ok(Occurrence::First),
         "last" => Ok(Occurrence::Last),
-        _ => Err("give first or last"),
+        _ => Err("the value must be `first` or `last`"),
     }
 }
 
@@ -102,7 +102,10 @@ pub fn fork_advice(heads: &[TimelineId]) -> String {
     let without: Vec<String> =
         heads.iter().map(|head| format!("--without {}/{}", head.shard, head.number)).collect();
     format!(
-        "A failover has lost writes, a node on a copy of a directory has written to the archive, or an older directory was put back. If the correct master is running, `holdfast archive repair` chooses that master's branch permanently. Otherwise, exclude the wrong branch: {}",
+        "The archive contains diverging histories (branches) of this shard. Possible causes: a failover \
+         has lost writes, a node on a copy of a directory has written to the archive, or an older \
+         directory was put back. If the correct master is running, `holdfast archive repair` chooses that \
+         master's branch permanently. Otherwise, exclude the wrong branch: {}",
         without.join(" or ")
     )
 }
@@ -414,7 +417,8 @@ fn contents(catalog: &Catalog) -> String {
     }
     for loss in losses(catalog) {
         lines.push(format!(
-            "  a failover may have lost writes up to {}: holdfast restore --lost-writes {} reads them",
+            "  a failover may have lost writes up to {}: holdfast restore --lost-writes {} reads those \
+             writes",
             utc(loss.at_ms),
             loss_name(&loss)
         ));
@@ -442,11 +446,17 @@ pub(crate) fn check_restorable(catalog: &Catalog) -> Result<()> {
             points_in_time.push(PointInTime::RestorePoint(point));
         }
     }
-    ensure!(!points_in_time.is_empty(), "nothing of the cluster {} can be restored", catalog.cluster);
+    ensure!(
+        !points_in_time.is_empty(),
+        "nothing of the cluster {} can be restored from this archive",
+        catalog.cluster
+    );
     let mut later = catalog.timelines.iter().filter(|it| it.id.is_backup && it.id.number > newest_ms);
     if let Some(timeline) = later.next().filter(|_| !catalog.is_continuous()) {
         bail!(
-            "the newest backup, {}, has no restore point, so a restore would take an older one. Either the backup is still running, or it has failed, or its restore point was lost. Make a new backup",
+            "the newest backup, {}, has no restore point, so a restore would use an older backup. Either \
+             the backup is still running, or it has failed, or its restore point was lost. Make a new \
+             backup",
             timeline.id.folder()
         );
     }

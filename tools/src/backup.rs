@@ -81,7 +81,8 @@ pub fn kept_restore_point(arguments: &RestorePointArguments) -> Result<()> {
     let name = make(masters, &arguments.node.login, objects, cluster, &|_| arguments.name.clone(), days)?;
     let kept = days.map_or("for ever".to_owned(), |days| format!("for {}", counted(days.into(), "day")));
     print_line(format!(
-        "The restore point is kept {kept}. To bring keys back: holdfast restore --until {name} --into HOST:PORT"
+        "The restore point is kept {kept}. To restore keys from it: holdfast restore --until {name} \
+         --into HOST:PORT"
     ));
     Ok(())
 }
@@ -162,7 +163,7 @@ impl Backup {
                 }
                 ensure!(
                     marked.elapsed() < TIMEOUT,
-                    "{} has not committed its newest writes in time",
+                    "{} has not committed its newest writes in time for the backup",
                     master.address
                 );
             }

@@ -105,7 +105,7 @@ fn ask_all(
     let ask = |line: &NodeLine| {
         let mut member = NodeClient::connect(&line.host, line.port.wrapping_add(distance), &node.login)?;
         let id: String = member.call(&["CLUSTER", "MYID"])?;
-        ensure!(id == line.id, "another node has the address {}", member.address);
+        ensure!(id == line.id, "a different node than the expected member answers at {}", member.address);
         first(&mut member)?;
         Ok((address_text(&line.host, line.port), settings_of(&mut member)?))
     };
@@ -116,7 +116,11 @@ fn ask_all(
 
 fn show(names: &[String], is_json: bool, node: &NamedNode) -> Result<()> {
     let (mut members, errors) = ask_all(node, |_| Ok(()))?;
-    ensure!(!members.is_empty(), "{}", errors.first().map_or("there are no members", String::as_str));
+    ensure!(
+        !members.is_empty(),
+        "{}",
+        errors.first().map_or("there are no members whose settings could be shown", String::as_str)
+    );
     let is_wanted = |(name, setting): &(&String, &Setting)| {
         let fits = |it: &String| {
             glob::matches_ignoring_case(main_name(it).unwrap_or(it).as_bytes(), name.as_bytes())

@@ -87,7 +87,8 @@ pub fn feed(arguments: &FeedArguments, out: &mut dyn Write) -> Result<()> {
     let mut catalog = archive.into_one()?;
     ensure!(
         catalog.is_continuous(),
-        "the feed needs an archive; this is a backup, or no master has finished an upload yet"
+        "the feed needs an archive, but this location holds only a backup, or no master has finished an \
+         upload to it yet"
     );
     let shards = catalog.shards();
     ensure!(
@@ -239,7 +240,7 @@ impl ShardReader {
             if let Some(run) = rest.chunk_by(|one, next| one.end == next.first).next() {
                 match damage {
                     _ if from < run[0].first => {
-                        self.skip_to(run[0].first, "their objects are missing", &mut gap)?
+                        self.skip_to(run[0].first, "their objects are missing from the archive", &mut gap)?
                     }
                     Some(error) => self.skip_to(run[0].end, &error.to_string(), &mut gap)?,
                     None => {
@@ -250,7 +251,7 @@ impl ShardReader {
                 continue;
             }
             if let Some(said) = timeline.complete.as_ref().filter(|_| timeline.check_end().is_err()) {
-                self.skip_to(Lsn(said.lsn), "their objects are missing", &mut gap)?;
+                self.skip_to(Lsn(said.lsn), "their objects are missing from the archive", &mut gap)?;
             }
             let Some(next) =
                 catalog.of_shard(shard).find(|next| next.id > timeline.id && !next.chunks.is_empty())
@@ -306,9 +307,8 @@ impl ShardReader {
             return Ok(from);
         };
         if number != timeline.id.number {
-            gap(
-                "the archive no longer has the next changes: they are older than archive-keep, or it was emptied",
-            )?;
+            gap("the archive no longer has the next changes: they are older than archive-keep, or the \
+                 archive was emptied")?;
             *self = Self::default();
             return self.place(timeline, since_ms, gap);
         }

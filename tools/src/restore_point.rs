@@ -98,7 +98,8 @@ pub fn restore_point(arguments: &RestorePointArguments) -> Result<()> {
     store(&objects, cluster, name, &restore_point)?;
     let waited_ms = waited.as_secs_f64() * 1000.0;
     print_line(format!(
-        "{name} is {}; writes waited for {waited_ms:.0} ms. To bring keys back: holdfast restore --until {name} --into HOST:PORT",
+        "{name} is {}; writes waited for {waited_ms:.0} ms. To restore keys from it: holdfast restore \
+         --until {name} --into HOST:PORT",
         utc(restore_point.at_ms)
     ));
     Ok(())

@@ -143,7 +143,9 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
         return Ok(());
     }
     saved_role::put_back(&salvage).context(
-        "it is not known whether this node is a standby, or superseded. To continue anyway, delete the file that the following error names",
+        "it is not known whether this node is a standby, or superseded by another cluster; in both cases \
+         it would have to refuse writes. To continue anyway, delete the file that the following error \
+         names",
     )?;
     let kept = salvage.accept()?;
     writeln!(
@@ -163,8 +165,10 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
         let name = &other.name;
         writeln!(
             out,
-            "{name} was in sync, so it has everything: this node waits for that member, and then replicates from it. If that member is permanently lost, \
-             start this node and make it master: `holdfast cluster accept-loss` with this node's address. Then remove the lost member: CLUSTER FORGET with its id."
+            "{name} was in sync, so it has everything that this node has lost: this node waits for that \
+             member, and then replicates from it. If that member is permanently lost, start this node and \
+             make it master: `holdfast cluster accept-loss` with this node's address. Then remove the lost \
+             member: CLUSTER FORGET with its id."
         )?;
     }
     Ok(())
@@ -327,7 +331,7 @@ fn describe_losses(losses: &Losses, keys: u64) -> String {
         (count, _) if losses.unknown_snapshots.is_some() => format!(
             "Slots that are known to lose writes: {count} of 16384. Any other slot may also be empty or out of date. {keys} keys are left."
         ),
-        (0, false) => format!("Nothing is lost. {keys} keys are there."),
+        (0, false) => format!("Nothing is lost. {keys} keys are there after the salvage."),
         (count, false) => {
             format!("Slots that lose writes: {count} of 16384. All others lose nothing. {keys} keys are left.")
         }

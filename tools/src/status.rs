@@ -204,7 +204,8 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     text.extend(standby::summary(&cluster.nodes).map(|standby| format!("standby  {standby}\n")));
     for (node, stats) in stats(&cluster.nodes).filter(|(_, stats)| !stats.quarantine.is_empty()) {
         text += &format!(
-            "kept     {}  quarantined in {}: these files may hold deleted values. holdfast restore --quarantine brings keys back\n",
+            "kept     {}  quarantined in {}: these files may hold deleted values. holdfast restore \
+             --quarantine restores keys from them\n",
             node.address, stats.quarantine
         );
     }

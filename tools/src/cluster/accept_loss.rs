@@ -64,13 +64,17 @@ pub fn accept_loss(
     let address = &arguments.node;
     let own_slots = master.slots.join(" ");
     match newest_ms {
-        0 => writeln!(out, "The log of {address} has no write of slots {own_slots}.")?,
+        0 => writeln!(out, "The log of {address} contains no write to slots {own_slots}.")?,
         _ => writeln!(out, "{address} has the writes of slots {own_slots} up to {}.", utc(newest_ms))?,
     }
     let heard_ms = if master.id == own.id { None } else { last_heard_ms(&nodes, &master.id, login) };
     let (until_ms, what) = match heard_ms {
-        Some(at_ms) => (at_ms, format!("{} was last heard at {}", master.address(), utc(at_ms))),
-        None => (clock::wall_clock_ms(), "it is not known when its master was last heard".to_owned()),
+        Some(at_ms) => {
+            (at_ms, format!("the master {} was last heard from at {}", master.address(), utc(at_ms)))
+        }
+        None => {
+            (clock::wall_clock_ms(), "it is not known when this node's master was last heard from".to_owned())
+        }
     };
     // Saturate, because the nodes' clocks may differ, and round up.
     let seconds = until_ms.saturating_sub(newest_ms) / 1000 + 1;
@@ -98,7 +102,8 @@ pub fn accept_loss(
     }
     writeln!(
         out,
-        "An archive may have most of these writes. Afterwards `holdfast wal ls URL` shows how to restore them."
+        "An archive may contain most of these writes. Afterwards `holdfast wal ls URL` shows how to \
+         restore them."
     )?;
     confirm(arguments.yes, input, out)?;
     node.call::<()>(&COMMAND)?;

@@ -150,7 +150,8 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
             .fields(&["CLUSTER", "INFO"])?
             .get("cluster_down_reason")
             .is_none_or(|it| it != Cause::Minority.name()),
-        "{} hears no majority of the voters, and no node can join without that majority. Nothing was changed. `holdfast status` says what to do",
+        "{} hears no majority of the voters (the nodes that decide on changes to the cluster), and no \
+         node can join without that majority. Nothing was changed. `holdfast status` says what to do",
         known.address
     );
     let is_replica_set = known.replica_set()?.is_some();
@@ -164,7 +165,11 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     if is_replica_set {
         let lines = known.cluster_nodes()?;
         let master = lines.iter().find(|line| !line.slots.is_empty()).with_context(|| {
-            format!("{} is not a member of a formed replica set. Nothing was changed. Name a member, or run holdfast cluster create", known.address)
+            format!(
+                "{} is not a member of a formed replica set. Nothing was changed. Name a member of an \
+                 existing replica set, or run holdfast cluster create",
+                known.address
+            )
         })?;
         ensure!(
             is_witness || !master.has("fail"),
@@ -230,7 +235,8 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         if let Some(present) = own.and_then(|line| line.master).filter(|_| has_joined) {
             ensure!(
                 named_master.is_none_or(|named| named == present),
-                "{node} is a replica of another master. Nothing was changed. To move it, send it CLUSTER REPLICATE"
+                "{node} is a replica of another master. Nothing was changed. To give that replica a \
+                 different master, send it CLUSTER REPLICATE"
             );
             return Ok(writeln!(out, "{node} is a replica already")?);
         }
@@ -329,7 +335,8 @@ pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
         && let Some(trouble) = bring_up_to_date(&mut [drained], position.text("url")).pop()
     {
         anyhow::bail!(
-            "{node} has no slots any more, but the archive lacks its last writes, so do not remove it yet: {trouble}"
+            "{node} has no slots any more, but the archive lacks its last writes, so do not remove the \
+             node yet: {trouble}"
         );
     }
     writeln!(out, "{node} has no slots any more: remove it with `holdfast cluster remove`")?;

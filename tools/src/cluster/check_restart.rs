@@ -68,8 +68,8 @@ pub(super) struct Survey {
 }
 
 /// What is printed if [`survey`] finds no node.
-pub(super) const NONE_RUNS: &str =
-    "none of these nodes runs: each refuses connections, or its name does not exist";
+pub(super) const NONE_RUNS: &str = "none of these nodes runs: each one either refuses connections, or has \
+     a host name that does not resolve";
 
 /// Checks that the restarts remove no copy of the data and no vote that the cluster needs, and prints the
 /// result.
@@ -116,10 +116,14 @@ fn check_only_survivor(addresses: &[String], login: &Login) -> Result<()> {
         let is_witness = members.iter().any(|node| node.has("myself") && node.has("witness"));
         ensure!(at > 0 || !is_witness, "{address} is a witness, and has no data: restore from an archive");
         let is_empty = members.len() == 1 && members[0].slots.is_empty();
-        ensure!(at > 0 || !is_empty, "{address} is empty: recover the node that has data");
+        ensure!(
+            at > 0 || !is_empty,
+            "{address} is empty: recover the node that has data, and name that node first"
+        );
         ensure!(
             at == 0 || is_empty,
-            "{address} has data, too: it may have newer writes, or serve at the same time as the recovered node"
+            "{address} has data, too: it may hold newer writes than the node that you want to recover, or \
+             serve clients at the same time as that node"
         );
     }
     Ok(())

@@ -46,7 +46,11 @@ enum Cause {
 impl fmt::Display for Shortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { source, target, now, afterwards, cause } = self;
-        write!(f, "the slots of {source} have {now}, and would have only {afterwards} at {target}. ")?;
+        write!(
+            f,
+            "the move would reduce redundancy: the slots of {source} have {now}, and would have only \
+             {afterwards} at {target}. "
+        )?;
         match cause {
             Cause::TooFewMembers if afterwards.nodes >= now.nodes => {
                 write!(f, "First put that shard's copies on different machines: holdfast status says how")

@@ -46,7 +46,8 @@ fn common_name(nodes: &[NodeToJoin]) -> Result<String> {
     let first = &nodes[0];
     if let Some(other) = nodes.iter().find(|other| other.replica_set != first.replica_set) {
         bail!(
-            "{} has {}, and {} has {}. Nothing was changed. Give all members the same replica-set",
+            "{} has {}, and {} has {}. Nothing was changed. Give all members the same replica-set name in \
+             their configuration",
             first.client.address,
             directive(first.replica_set.as_deref()),
             other.client.address,
@@ -100,8 +101,8 @@ fn choose_master(nodes: &mut [NodeToJoin]) -> Result<usize> {
     }
     if let [one, other, ..] = owners[..] {
         bail!(
-            "{} and {} both have data, or have already served clients. Nothing was changed. Only one member can \
-             bring its data: start the others with empty directories",
+            "{} and {} both have data, or have already served clients. Nothing was changed. Only one \
+             member can bring its data into the new replica set: start the others with empty directories",
             nodes[one].client.address,
             nodes[other].client.address
         );
@@ -109,5 +110,7 @@ fn choose_master(nodes: &mut [NodeToJoin]) -> Result<usize> {
     let followed = nodes.iter().find_map(|node| node.own.master.as_ref());
     let chosen =
         owners.first().copied().or_else(|| nodes.iter().position(|node| Some(&node.own.id) == followed));
-    chosen.or_else(|| nodes.iter().position(|node| !is_witness(node))).context("all nodes are witnesses")
+    chosen
+        .or_else(|| nodes.iter().position(|node| !is_witness(node)))
+        .context("all nodes are witnesses (members that only vote): at least one node must hold data")
 }

@@ -125,7 +125,8 @@ fn meet_all(nodes: &mut [NodeToJoin]) -> Result<()> {
         others.iter().find(|other| other.members.len() > 1 && !first.knows(other) && !other.knows(first))
     {
         bail!(
-            "{} and {} are in two clusters: run CLUSTER RESET on the nodes of one of these clusters",
+            "{} and {} are in two different clusters: run CLUSTER RESET on the nodes of one of these \
+             clusters",
             first.client.address,
             apart.client.address
         );
@@ -144,7 +145,7 @@ fn meet_master(nodes: &mut [NodeToJoin]) -> Result<()> {
     {
         let master = &master.client.address;
         let apart = &apart.client.address;
-        bail!("{master} and {apart} are in two replica sets: run CLUSTER RESET on {apart}");
+        bail!("{master} and {apart} are in two different replica sets: run CLUSTER RESET on {apart}");
     }
     // The node that sends MEET is the one that joins the other's cluster. So the other members send it, and
     // the master keeps its cluster metadata, including the users.
@@ -187,7 +188,11 @@ pub(super) fn check_no_strangers(nodes: &[NodeToJoin]) -> Result<()> {
     for node in nodes {
         let is_stranger = |line: &&NodeLine| nodes.iter().all(|named| named.own.id != line.id);
         if let Some(stranger) = node.members.iter().find(is_stranger) {
-            bail!("{} is in a cluster with {}, which was not named", node.client.address, stranger.address());
+            bail!(
+                "{} is in a cluster with {}, which was not named on the command line",
+                node.client.address,
+                stranger.address()
+            );
         }
     }
     Ok(())
@@ -218,7 +223,10 @@ fn state_of(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
     let lines = nodes[0].client.cluster_nodes()?;
     let mut answers: Vec<Fields> = Vec::new();
     for line in &lines {
-        let node = nodes.iter_mut().find(|node| node.own.id == line.id).context("another node has joined")?;
+        let node = nodes
+            .iter_mut()
+            .find(|node| node.own.id == line.id)
+            .context("another node has joined the cluster while this command was running")?;
         let mut fields = node.client.fields(&["INFO"])?;
         fields.extend(node.client.fields(&["CLUSTER", "INFO"])?);
         answers.push(fields);
@@ -268,9 +276,10 @@ pub(super) fn wait_until_safe(nodes: &mut [NodeToJoin]) -> Result<ClusterState> 
 /// reconnects.
 fn step<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     retry(STEP_TIMEOUT, || match attempt() {
-        Err(error) if *Failure::of(&error) == Failure::ConnectionLost => {
-            Ok(Err(error.context("a node has gone away. Run this command again when the node is back")))
-        }
+        Err(error) if *Failure::of(&error) == Failure::ConnectionLost => Ok(Err(error.context(
+            "a node has gone away while the cluster was being formed. Run this command again when the \
+                 node is back",
+        ))),
         result => result.map(Ok),
     })?
 }

@@ -67,19 +67,22 @@ pub(super) fn unfence(
         arguments.node.connect()?.fields(&["INFO", "safety"])?.remove("recovered_at").unwrap_or_default();
     ensure!(
         !at.is_empty(),
-        "{} is not superseded by a recovered cluster: check with holdfast status",
+        "{} is not superseded by a recovered cluster, so there is no write block to lift: check with \
+         holdfast status",
         arguments.node.address()
     );
     writeln!(
         out,
-        "This cluster was recovered at {at}, and this cluster lacks all data written there since the recovery.\n\
+        "This cluster was recovered at {at}: a new cluster was made there from some of its nodes. This \
+         cluster lacks all data written to the new cluster since the recovery.\n\
          The recovered cluster is NOT BLOCKED: stop its nodes first, or both clusters will accept writes."
     )?;
     confirm(arguments.yes, input, out)?;
     arguments.node.connect()?.call::<()>(&["HF.UNFENCE"])?;
     Ok(writeln!(
         out,
-        "The cluster accepts writes again. Replace the members that were recovered by empty nodes."
+        "The cluster accepts writes again. Some of its members were used for the recovered cluster: \
+         replace them with empty nodes."
     )?)
 }
 
@@ -109,8 +112,8 @@ pub(super) fn recover(
     let surviving = surviving(&known.registry, me, arguments)?;
     ensure!(
         !surviving.iter().all(|node| known.registry.nodes[node].address.is_witness()),
-        "only witnesses are left, and they have no data. Make a new replica set of empty nodes; `holdfast restore` brings the keys from \
-         an archive or a backup"
+        "only witnesses are left, and they have no data. Make a new replica set of empty nodes; `holdfast \
+         restore` can then restore the keys from an archive or a backup"
     );
     let voters_kept = known.registry.voters.intersection(&surviving).count();
     ensure!(
@@ -121,7 +124,7 @@ pub(super) fn recover(
         known.registry.voters.len()
     );
     let mut cluster = ClusterId::default();
-    random::fill(&mut cluster.0).context("cannot make a cluster id")?;
+    random::fill(&mut cluster.0).context("cannot generate an id for the new cluster")?;
     let after = recovered(&known.registry, me, &surviving, cluster);
     write!(out, "{}", show::plan(&known, &after, now_ms))?;
     confirm(arguments.yes, input, out)?;
@@ -132,7 +135,11 @@ pub(super) fn recover(
         "\nDone. The old metadata is kept in {}.\nStart this node. On each other survivor, while it is stopped, run",
         quarantined.display()
     )?;
-    writeln!(out, "  holdfast cluster recover DIR --into {cluster}\nand start it. It joins with its data.")?;
+    writeln!(
+        out,
+        "  holdfast cluster recover DIR --into {cluster}\n\
+         and start it. It joins with its data, and becomes a member of the new cluster."
+    )?;
     for node in surviving.iter().filter(|node| **node != me) {
         writeln!(out, "  * {}", show::name(&known.registry, *node))?;
     }
@@ -160,9 +167,10 @@ fn join(
     }
     writeln!(
         out,
-        "\nThis node leaves its cluster and waits, with its data, for the nodes of cluster {cluster}.\nThat cluster's recovery must have counted this \
-         node as a survivor (--keep, --lost), or this node waits for ever.\nWhen this node follows its shard's new master, records that the master \
-         does not hold are quarantined; they stay readable."
+        "\nThis node leaves its cluster and waits, with its data, for the nodes of cluster {cluster}.\n\
+         That cluster's recovery must have counted this node as a survivor (--keep, --lost), or this node \
+         waits for ever.\nWhen this node follows its shard's new master, records that the master does not \
+         hold are quarantined: they are moved aside, and stay readable."
     )?;
     confirm(arguments.yes, input, out)?;
     let quarantined = back_up_metadata(data)?;
@@ -175,7 +183,8 @@ fn join(
 fn surviving(registry: &Registry, me: NodeId, arguments: &RecoverArguments) -> Result<BTreeSet<NodeId>> {
     ensure!(
         registry.nodes.contains_key(&me),
-        "this node is not a member of the cluster that its directory describes: recover on another survivor, then use --into here"
+        "this node is not a member of the cluster that its directory describes: recover on another \
+         survivor, then run this command with --into on this node"
     );
     let named =
         |names: &[String]| names.iter().map(|name| find(registry, name)).collect::<Result<BTreeSet<_>>>();
@@ -212,7 +221,8 @@ fn find(registry: &Registry, name: &str) -> Result<NodeId> {
     match (found.next(), found.next()) {
         (Some(record), None) => Ok(record.id),
         (None, _) => bail!(
-            "no node {name:?} in this registry: give its id, its first {PREFIX_MIN} digits or more, or ip:port"
+            "no node {name:?} in this registry (the list of members that this directory stores): give the \
+             node's id, at least the first {PREFIX_MIN} digits of the id, or ip:port"
         ),
         (Some(_), Some(_)) => bail!("{name:?} matches more than one node: give the whole id"),
     }

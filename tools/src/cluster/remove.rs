@@ -43,9 +43,12 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     let first = if is_replica_set {
         "First let a replica take over: CLUSTER FAILOVER on that replica"
     } else {
-        "First give its slots away: holdfast cluster drain"
+        "First move its slots to other masters: holdfast cluster drain"
     };
-    ensure!(leaving.slots.is_empty(), "{node} is a master that serves. {first}");
+    ensure!(
+        leaving.slots.is_empty(),
+        "{node} is a master that serves clients, so it cannot be removed yet. {first}"
+    );
     let master = lines.iter().find(|line| leaving.master.as_ref() == Some(&line.id) && !line.has("fail"));
     if let Some(master) = master.filter(|_| !leaving.has("fail")) {
         let fields = NodeClient::connect(&master.host, master.port, &cluster.login)?
@@ -62,8 +65,9 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     if let Some(source) = Some(leaving).filter(|line| !line.has("fail")).and_then(writable_source) {
         ensure!(
             lines.iter().any(|line| line.id != leaving.id && writable_source(line).is_some()),
-            "only {node} knows that this cluster was promoted, and that writes at {source} must be blocked. \
-             First start holdfast standby follow. If {source} is permanently gone, run holdfast standby end"
+            "only {node} knows that this cluster was promoted from a standby, and that writes at {source} \
+             must be blocked. Removing the node would lose that knowledge. First start holdfast standby \
+             follow. If {source} is permanently gone, run holdfast standby end"
         );
     }
     // A node forgets neither itself nor its master.
@@ -79,12 +83,14 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     known.call::<()>(&["CLUSTER", "FORGET", &leaving.id])?;
     writeln!(
         out,
-        "{node} is no longer a member. If it still runs with its old directory, it quarantines its data: stop it"
+        "{node} is no longer a member. If it still runs with its old directory, it quarantines its data \
+         (moves them aside): stop that node"
     )?;
     if is_replica_set && lines.len() <= 3 {
         writeln!(
             out,
-            "fewer than three members are left, so there is no failover. Add a member with holdfast cluster add"
+            "fewer than three members are left, so there is no failover if the master fails. Add a member \
+             with holdfast cluster add"
         )?;
     }
     Ok(())
@@ -101,7 +107,7 @@ fn find<'l>(lines: &'l [NodeLine], node: &str) -> Result<&'l NodeLine> {
             let shown =
                 |line: &&NodeLine| format!("{}{}", line.id, if line.has("fail") { " (failed)" } else { "" });
             bail!(
-                "several members are at {node}. Name one of them: {}",
+                "several members are at {node}, so the address is ambiguous. Name one of them: {}",
                 Vec::from_iter(all.iter().map(shown)).join(", ")
             )
         }

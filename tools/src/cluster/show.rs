@@ -47,8 +47,9 @@ pub fn known(known: &KnownMetadata, me: NodeId, now_ms: u64) -> String {
     let (term, entry) = known.last.unwrap_or_default();
     let _ = writeln!(
         text,
-        "This node ({me}) knows cluster {} up to registry version {}, entry {entry} of term {term}, epoch {};\nthat entry \
-         was written {} ({}). Recover on the survivor with the highest term and, in that term, the highest entry.\n",
+        "This node ({me}) knows cluster {} up to registry version {}, Raft entry {entry} of term {term}, \
+         epoch {};\nthat entry was written {} ({}). Recover on the survivor with the highest term and, in \
+         that term, the highest entry.\n",
         registry.cluster,
         registry.version,
         registry.current_epoch.0,
@@ -97,7 +98,7 @@ pub fn known(known: &KnownMetadata, me: NodeId, now_ms: u64) -> String {
 /// What becomes of each shard, and what may be lost.
 pub fn plan(known: &KnownMetadata, after: &Recovered, now_ms: u64) -> String {
     let registry = &known.registry;
-    let mut text = String::from("\nWhat becomes of the shards:\n");
+    let mut text = String::from("\nWhat the recovery does with each shard:\n");
     let mut is_behind = false;
     // Skip the witnesses of a replica set: each has an empty shard of its own.
     for shard in after.shards.iter().filter(|shard| registry.set_name().is_none() || !shard.slots.is_empty())

@@ -53,7 +53,10 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
     // After a handover the other replicas are out of sync for a moment.
     let master = retry(FORGET_TIMEOUT, || {
         let now = survey(addresses, login)?.context(NONE_RUNS)?;
-        self::staying(&now, addresses)?.iter().position(is_master).context("the handover has not happened")
+        self::staying(&now, addresses)?
+            .iter()
+            .position(is_master)
+            .context("the handover has not happened: none of the members that stay has become master")
     })?;
     clients[master].set_answer_timeout(FORGET_TIMEOUT)?;
     for node in before.cluster.nodes.iter().filter(|node| staying.iter().all(|stays| stays.id != node.id)) {
@@ -94,7 +97,7 @@ fn staying<'s>(survey: &'s Survey, addresses: &[String]) -> Result<Vec<&'s Node>
     }
     ensure!(
         staying.len() >= 3 && staying.iter().filter(|node| node.is_copy).count() >= 2,
-        "a failover needs three members, two of them with data"
+        "a failover needs three members, two of them with data: keep at least that many"
     );
     Ok(staying)
 }

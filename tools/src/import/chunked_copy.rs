@@ -219,7 +219,9 @@ impl ChunkedCopy<'_, '_> {
         let answers = self.send(&chunk)?;
         if is_further && !matches!(answers.get(1), Some(Value::Int(1..))) {
             return Err(Unfit(
-                "the target has removed the first part of the value before the rest arrived".to_owned(),
+                "a large value was being copied in several parts, and the target has removed the first \
+                 part of the value before the rest arrived"
+                    .to_owned(),
             )
             .into());
         }

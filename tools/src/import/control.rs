@@ -32,7 +32,10 @@ fn no_import(target: &Target, state: &State) -> String {
     let name = &target.servers.name;
     let source = state.get("source");
     match state.get("phase") {
-        "switched" => format!("{name} has been switched from {source} already: {}", state.get("summary")),
+        "switched" => format!(
+            "{name} has been switched from {source} already, so the import is finished: {}",
+            state.get("summary")
+        ),
         "cancelled" => format!("the import from {source} to {name} was cancelled"),
         _ => format!("no import into {name} is running"),
     }
@@ -44,7 +47,10 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
     let state = first.change(&["STATE"])?;
     ensure!(state.is_closed(), no_import(target, &state));
     let run = state.get("run").to_owned();
-    ensure!(first.note(&run, STREAM, state.at(STREAM), ASKED)?, "another command has asked for the switch");
+    ensure!(
+        first.note(&run, STREAM, state.at(STREAM), ASKED)?,
+        "another command has asked for the switch already"
+    );
     let began = Instant::now();
     let if_lost = format!(
         "If the source is permanently lost, run holdfast standby promote --to {}",
@@ -60,7 +66,9 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
         match state.at(STREAM) {
             ASKED if began.elapsed() > TAKE_TIMEOUT && first.note(&run, STREAM, ASKED, "")? => {
                 bail!(
-                    "not switched: no import answers. Start the import again with --follow; it continues where it stopped.\n{if_lost}"
+                    "not switched: no running import answers. Start the import again with --follow; it \
+                     continues where it stopped.\n\
+                     {if_lost}"
                 );
             }
             ASKED | TAKEN => ensure!(
@@ -68,7 +76,7 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
                 "the import has not answered: check the output of the import, or start the import again"
             ),
             other => {
-                let why = other.strip_prefix(REFUSED).unwrap_or("the import has begun again");
+                let why = other.strip_prefix(REFUSED).unwrap_or("the import has begun again from the start");
                 bail!("not switched: {why}\n{if_lost}")
             }
         }
@@ -89,8 +97,8 @@ fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
     // The import may have been killed before it opened all masters to writes.
     target.change_all(&["END", state.get("run"), state.get("summary")])?;
     print_line(format!("switched: {}", state.get("summary")));
-    let unfinished =
-        "the import has not finished --on-switch: check the output of the import, or start the import again";
+    let unfinished = "the import has not finished --on-switch (the command that runs after the switch): \
+         check the output of the import, or start the import again";
     bail!("{}", state.at(STREAM).strip_prefix(REFUSED).unwrap_or(unfinished))
 }
 
@@ -131,7 +139,8 @@ pub(crate) fn open_without_source(servers: Servers, ask: impl FnOnce(bool) -> Re
     let last = applied_ms
         .map_or("Nothing has arrived".to_owned(), |ms| format!("The last change arrived at {}", utc(ms)));
     print_line(format!(
-        "{last}. Later writes are lost. Nothing blocks writes at {source}: if it comes back, keep clients away from it."
+        "{last}. Later writes are lost. Nothing blocks writes at {source}: if the source comes back, keep \
+         clients away from it."
     ));
     ask(is_complete)?;
     let summary = format!("the target was opened for writes without a switch from its source. {last}");
@@ -155,7 +164,7 @@ pub(super) fn cancel(target: &Arc<Target>, source: impl FnOnce(&str) -> Result<S
 "the target is empty and open, but the source is still write-blocked. Run --cancel again, with the --from options of the import")?;
     }
     print_line(format!(
-        "cancelled: {} takes writes, and has no keys or functions of {} any more",
+        "cancelled: {} takes writes, and no longer holds any keys or functions from {}",
         target.servers.name,
         state.get("source")
     ));

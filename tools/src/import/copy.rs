@@ -148,11 +148,13 @@ impl<'c, 's> Copier<'c, 's> {
         let mut without_payload = Vec::new();
         for name in names {
             let mut next = || answers.next().context("the source sent fewer replies than expected");
-            let ttl_ms: i64 = redis::from_redis_value(next()??).context("PTTL gave no number")?;
+            let ttl_ms: i64 =
+                redis::from_redis_value(next()??).context("the source's reply to PTTL is not a number")?;
             // Use at least 1 for an expiring key, because 0 means no expiry.
             let ttl_ms = u64::try_from(ttl_ms).map_or(0, |ttl_ms| ttl_ms.max(1));
             let payload: Option<Vec<u8>> = match next()? {
-                Ok(payload) => redis::from_redis_value(payload).context("DUMP gave no payload")?,
+                Ok(payload) => redis::from_redis_value(payload)
+                    .context("the source's reply to DUMP contains no payload")?,
                 Err(error) => {
                     without_payload.push((name, ttl_ms, error.to_string()));
                     continue;
@@ -206,7 +208,11 @@ impl<'c, 's> Copier<'c, 's> {
     fn copy_alone(&mut self, dumped: &Dumped) -> Result<()> {
         let Dumped { name, payload, ttl_ms } = dumped;
         let is_copied = if payload.len() > self.target.limits.longest {
-            self.copy_in_chunks(name, *ttl_ms, "the value is too long for one command".to_owned())?
+            self.copy_in_chunks(
+                name,
+                *ttl_ms,
+                "the value is too large to be copied with one command".to_owned(),
+            )?
         } else {
             match self.target.run(&[self.restore(dumped)])? {
                 Ok(_) => true,

@@ -114,11 +114,17 @@ pub(super) fn import(paths: &[&Path], target: &Arc<Target>, tally: &Arc<Tally>) 
         let share = if paths.len() == 1 { Share::All } else { Share::Some(stream) };
         let mut replay = Replay::new(Batches::new(target, stream, &[]), share, tally.clone());
         for (index, (file, path)) in files.iter().enumerate() {
-            replay_file(&mut replay, path, bar.wrap_read(file)).with_context(|| path.display().to_string())?;
+            replay_file(&mut replay, path, bar.wrap_read(file))
+                .with_context(|| path.display().to_string())?;
             let path = path.display();
             if let bytes @ 1.. = replay.incomplete_bytes() {
                 ensure!(index + 1 == files.len(), "{path} ends within a command");
-                bar.suspend(|| print_line(format!("{path} ends within a command or a transaction: its last {bytes} bytes are left out, as Redis does")));
+                bar.suspend(|| {
+                    print_line(format!(
+                        "{path} ends within a command or a transaction: its last {bytes} bytes are left out, \
+                     as Redis does when it loads such a file"
+                    ))
+                });
             }
         }
         replay.batches.settle_all(false)

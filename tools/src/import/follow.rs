@@ -95,7 +95,8 @@ impl Follow {
         ));
         if let Some((name, _)) = self.source.sentinels() {
             print_line(format!(
-                "at the switch the Sentinels forget {name}: to be able to roll back, keep a copy of their configuration files"
+                "at the switch the Sentinels forget {name}, which means that they stop monitoring it: to \
+                 be able to roll back, keep a copy of their configuration files"
             ));
         }
         // Report problems with the write block now, rather than at the switch.
@@ -142,7 +143,9 @@ impl Follow {
         let here = self.target.key_count()?;
         ensure!(
             here <= 2 * there,
-            "the copy would begin again, but the source has only {} keys and the target {}: the source may have lost its data. To keep the target's data, run: holdfast standby promote --to {}",
+            "the copy would begin again from the start, but the source has only {} keys and the target \
+             {}: the source may have lost its data. To keep the target's data, run: holdfast standby \
+             promote --to {}",
             grouped(there),
             grouped(here),
             self.target.servers.name
@@ -190,7 +193,8 @@ impl Follow {
         let info = first.fields(&["INFO", "server"])?;
         ensure!(
             !info.contains_key("holdfast_version"),
-            "{} is holdfast. --follow is for Redis and Valkey: use holdfast standby follow, and then switch",
+            "{} is a holdfast node. --follow is for Redis and Valkey: use holdfast standby follow, and \
+             then holdfast standby switch",
             first.address
         );
         let of_redis =
@@ -244,7 +248,10 @@ impl Follow {
     fn prepare_indexes(&self, layout: &Layout, made: &mut BTreeSet<Vec<String>>) -> Result<()> {
         let wanted = self.indexes(layout)?;
         super::indexes::prepare(&self.target, &wanted, made)?;
-        ensure!(wanted == self.indexes(layout)?, "the source's search indexes have just changed");
+        ensure!(
+            wanted == self.indexes(layout)?,
+            "the source's search indexes have just changed while the import was reading them"
+        );
         Ok(())
     }
 
@@ -274,7 +281,8 @@ impl Follow {
         print_line(format!("switched already: {}", state.get("summary")));
         if state.at(FINISHED).is_empty() {
             print_line(
-                "running --on-switch and the steps at the source now, because the run that made the switch has not finished them",
+                "running the --on-switch command and the final steps at the source now, because the \
+                 earlier run that made the switch did not finish them",
             );
             run_hook(&self.options, &self.source, target)?;
             let note = state.at(write_block::STREAM);
@@ -415,8 +423,8 @@ impl Follow {
             }
             let state = first.change(&["STATE"])?;
             ensure!(state.get("phase") != "cancelled", "the import was cancelled");
-            ensure!(state.is_closed(), "the target was opened with holdfast standby promote");
-            ensure!(state.get("run") == run, "another holdfast import has taken over");
+            ensure!(state.is_closed(), "the target was opened for writes with holdfast standby promote");
+            ensure!(state.get("run") == run, "another holdfast import has taken over this target");
             let is_asked =
                 state.at(control::STREAM) == ASKED && first.note(run, control::STREAM, ASKED, TAKEN)?;
             let is_own_attempt = self.switches && not_ready.is_none();

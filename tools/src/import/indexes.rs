@@ -51,7 +51,10 @@ pub(super) fn create(target: &Servers, commands: BTreeSet<Command>) -> Result<Op
 
 /// Adds what the operator has to do to a line that counts the indexes.
 pub(super) fn with_advice(line: &str) -> String {
-    format!("{line}. No command lists aliases: if the source has any, repeat its FT.ALIASADD")
+    format!(
+        "{line}. Index aliases are not copied, because no command lists them: if the source has any, \
+         repeat its FT.ALIASADD commands at the target"
+    )
 }
 
 /// Makes the target of a live import, which still rejects other writers, have exactly the `wanted` search

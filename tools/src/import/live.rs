@@ -50,7 +50,8 @@ pub(super) fn shards_in(state: &State) -> usize {
 fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> {
     let again = |why: &str| StartOver(why.to_owned());
     let positions: Option<Vec<Position>> = positions.iter().map(|text| Position::parse(text)).collect();
-    let positions = positions.ok_or_else(|| again("the last run has not finished its copy"))?;
+    let positions =
+        positions.ok_or_else(|| again("the last run of the import did not finish its initial copy"))?;
     let info = master.fields(&["INFO", "replication"])?;
     let field = |name| info.get(name).with_context(|| format!("{} does not report {name}", master.address));
     let number = |name| Ok::<_, anyhow::Error>(field(name)?.parse::<i64>()?.max(0) as u64);
@@ -100,7 +101,7 @@ impl Live {
         } else {
             ensure!(
                 states.iter().all(|state| state.get("phase") == "importing"),
-                StartOver("the last run has ended with an error".into())
+                StartOver("the last run of the import ended with an error".into())
             );
             ensure!(
                 states[0].at(SLOTS_STREAM) == slots,

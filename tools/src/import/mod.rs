@@ -155,7 +155,8 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
         || arguments.spool.is_some();
     ensure!(
         arguments.follow || !has_terms,
-        "--max-pause, --on-switch, --keep-source and --spool belong to the import with --follow. Start that import again with these options; it continues where it stopped"
+        "--max-pause, --on-switch, --keep-source and --spool belong to the import with --follow, not to \
+         this command. Start that import again with these options; it continues where it stopped"
     );
     let to = Servers::for_target(&arguments.to, &arguments.login)?;
     let source =
@@ -248,7 +249,8 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         let link = node.fields(&["INFO", "replication"])?;
         if link.contains_key("master_host") && link.get("master_link_status").is_some_and(|it| it == "down") {
             problems.push(format!(
-                "{} is a replica that does not reach its master, so it may lack writes. Import from the master; if that is lost, first send the replica REPLICAOF NO ONE",
+                "{} is a replica that does not reach its master, so it may lack writes. Import from the \
+                 master; if the master is lost, first send the replica REPLICAOF NO ONE",
                 node.address
             ));
         }
@@ -263,7 +265,9 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
             node.fields(&["INFO", "stats"])?.get("elements_in_flight").filter(|it| *it != "0")
         {
             let text = format!(
-                "{} has {count} popped elements in flight, which were not copied. Stop its queue workers first, or import a file made by redis-cli --rdb, which contains these elements",
+                "{} has {count} popped elements in flight, which were not copied (clients have not yet \
+                 confirmed that they received these list elements). Stop its queue workers first, or \
+                 import a file made by redis-cli --rdb, which contains these elements",
                 node.address
             );
             if arguments.pattern == "*" {

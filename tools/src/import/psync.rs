@@ -97,8 +97,9 @@ impl<'w> Link<'w> {
             ["+CONTINUE", ref id @ ..] => Answer::Continue(id.first().map(|id| (*id).to_owned())),
             ["-LOADING" | "-NOMASTERLINK" | "-MASTERDOWN" | "-BUSY", ..] => bail!("{line}"),
             _ => bail!(Refused(format!(
-                "{address} refuses PSYNC ({line}). The user needs +psync and +replconf. If the service allows \
-                 neither, stop the writers and import without --follow, or from its dump.rdb"
+                "{address} refuses PSYNC ({line}). The user needs +psync and +replconf. If your Redis \
+                 provider does not allow these commands, stop the writers and import without --follow, or \
+                 import the server's dump.rdb"
             ))),
         };
         Ok((link, answer))
@@ -112,7 +113,7 @@ impl<'w> Link<'w> {
     }
 
     fn read_more(&mut self) -> Result<()> {
-        ensure!((self.is_wanted)(), "another server is the master now");
+        ensure!((self.is_wanted)(), "another server is the master now at the source");
         match self.socket.read(&mut self.buffer) {
             Ok(0) => bail!("the source has closed the connection"),
             Ok(length) => {

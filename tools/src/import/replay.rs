@@ -124,7 +124,8 @@ impl Replay {
             Share::Shard(source, index) => ensure!(
                 source.owner(key) == *index,
                 StartOver(format!(
-                    "slots are moving, or the key \"{}\" is left over at {}",
+                    "slots are moving, or the key \"{}\" is left over at {}, which does not own the key's \
+                     slot",
                     key.escape_ascii(),
                     source.masters[*index]
                 ))
@@ -187,7 +188,7 @@ impl Replay {
         };
         ensure!(
             refused.is_empty(),
-            "holdfast cannot hold these keys: {}",
+            "holdfast cannot hold these keys, because it does not support their types: {}",
             refused.iter().map(named).collect::<Vec<_>>().join(", ")
         );
         Ok(selected)
@@ -264,7 +265,7 @@ impl Replay {
         while let Some(request) = parser
             .next(&unread, &mut at, &limits)
             .ok()
-            .context("the stream has bytes that are not a command")?
+            .context("the source's stream of commands contains bytes that are not a command")?
         {
             at += request.length();
             self.length += (at - std::mem::replace(&mut counted, at)) as u64;
@@ -322,7 +323,7 @@ impl Replay {
         if id == C::Select {
             self.batches.database = parse_i64(args[1])
                 .and_then(|number| number.try_into().ok())
-                .context("SELECT has no number")?;
+                .context("the source has sent SELECT without a valid database number")?;
             return Ok(());
         }
         self.tally.changes.fetch_add(1, Relaxed);
@@ -331,7 +332,10 @@ impl Replay {
             C::Flushall | C::Flushdb | C::Swapdb => match self.share {
                 Share::All => return self.at_all_masters(args),
                 Share::Shard(..) => {
-                    bail!(StartOver(format!("a shard of the source has run '{}'", spec.name)))
+                    bail!(StartOver(format!(
+                        "a shard of the source has run '{}', which cannot be replayed for one shard alone",
+                        spec.name
+                    )))
                 }
                 Share::Some(_) => bail!(
                     "the file contains '{}', which would also affect the keys of the other files: run BGREWRITEAOF first",
@@ -364,7 +368,10 @@ impl Replay {
                 spread(&mut self.batches, id, args, &key_indexes_with_spec(spec, args).collect::<Vec<_>>())?
             }
             Some(master) => self.step(master, id, args)?,
-            None => bail!("the source has sent '{}', which names no key", spec.name),
+            None => bail!(
+                "the source has sent '{}', which names no key, so the import cannot tell where to apply it",
+                spec.name
+            ),
         }
         Ok(())
     }

@@ -90,7 +90,7 @@ impl Sentinels {
             let named = address_of(entry).unwrap_or_default();
             ensure!(
                 !field(entry, "flags").contains("failover_in_progress"),
-                "the Sentinel {sentinel} is replacing the master"
+                "the Sentinel {sentinel} is replacing the master (a failover is in progress)"
             );
             ensure!(
                 named == master,
@@ -102,8 +102,9 @@ impl Sentinels {
         let silent: Vec<&str> = self.silent.iter().map(|(_, why)| why.as_str()).collect();
         ensure!(
             self.name.is_empty() || 2 * self.watching.len() >= known.max(1),
-            "only {} of {known} Sentinels answer, and the others could replace the master unnoticed ({}). Name \
-             more of them in --from; SENTINEL RESET {} makes a Sentinel forget those that are gone for good",
+            "only {} of {known} Sentinels answer, and the others could replace the master unnoticed ({}). \
+             Name more Sentinels in --from; SENTINEL RESET {} makes a Sentinel forget those that are gone \
+             for good",
             self.watching.len(),
             silent.join("; "),
             self.name
@@ -119,7 +120,10 @@ impl Sentinels {
         // can still find the other Sentinels through them.
         for Sentinel { client, .. } in self.watching.iter_mut().rev() {
             client.call::<()>(&["SENTINEL", "REMOVE", name]).with_context(|| {
-                format!("the switch is done, but the Sentinels still name the old master: send each SENTINEL REMOVE {name}")
+                format!(
+                    "the switch is done, but the Sentinels still name the old master to clients: send \
+                     each Sentinel the command SENTINEL REMOVE {name}"
+                )
             })?;
         }
         if let Some(Sentinel { master, .. }) = self.watching.first() {

@@ -56,7 +56,8 @@ pub(super) fn spread(batches: &mut Batches, id: CommandId, args: &[&[u8]], keys:
         | C::Geosearchstore
         | C::Pfmerge => run_at(batches, args, keys, 1)?,
         _ => bail!(
-            "'{}' has keys at several masters of the target, such as \"{}\"",
+            "the import cannot replay a command: '{}' has keys at several masters of the target, such as \
+             \"{}\"",
             id.spec().name,
             args[keys[0]].escape_ascii()
         ),
@@ -107,7 +108,8 @@ fn move_element(
         let found = batches.read(source, &[&[b"LINDEX", from, if takes_left { b"0" } else { b"-1" }]])?;
         let [Value::BulkString(element)] = &found[..] else {
             bail!(
-                "the source has moved an element of \"{}\", but that list has no element at the target",
+                "the source has moved an element of \"{}\" to another list, but the target's copy of the \
+                 first list is empty",
                 from.escape_ascii()
             );
         };

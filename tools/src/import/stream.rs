@@ -122,7 +122,8 @@ impl ImportStream {
             };
         match answer {
             Answer::File(..) if !id.is_empty() => bail!(StartOver(format!(
-                "{address} cannot continue its stream at offset {received}: it has lost writes, or its repl-backlog-size is too small"
+                "{address} cannot continue its replication stream at offset {received}: it has lost \
+                 writes, or its repl-backlog-size is too small"
             ))),
             Answer::File(id, start) => {
                 let status =
@@ -131,7 +132,11 @@ impl ImportStream {
                 let mut written = Ok(());
                 let read = link.read_file(|bytes| {
                     written = self.file.push(bytes);
-                    written.as_ref().ok().copied().context("the spool has failed")
+                    written
+                        .as_ref()
+                        .ok()
+                        .copied()
+                        .context("cannot write to the spool, the files that buffer the source's data")
                 });
                 written?;
                 read.map_err(|error| {

@@ -102,7 +102,7 @@ impl Switch<'_> {
                 // End the pause first, because the next request may take seconds. Errors are ignored here:
                 // `lift` reports them.
                 block.masters.iter_mut().for_each(|master| drop(master.call::<()>(&["CLIENT", "UNPAUSE"])));
-                ensure!(!self.is_block_of_another(), "another holdfast import has taken over");
+                ensure!(!self.is_block_of_another(), "another holdfast import has taken over this target");
                 write_block::lift(self.source, &block.note)
                     .with_context(|| format!("the switch has failed ({error:#})"))?;
                 masters[0].note(run, write_block::STREAM, &block.note, "")?;
@@ -168,7 +168,8 @@ impl Switch<'_> {
             let is_followed = info.get("master_replid") == Some(&self.live.statuses()[index].id);
             ensure!(
                 is_followed && info.get("role").is_some_and(|role| role == "master"),
-                "{} has changed its role",
+                "{} has changed its role during the switch: it is no longer the master that the import \
+                 follows",
                 master.address
             );
             let left = deadline.saturating_duration_since(Instant::now());
@@ -187,7 +188,7 @@ impl Switch<'_> {
         let now = self.source.layout()?;
         ensure!(
             now.masters == before.masters && now.owners == before.owners,
-            "the source's masters have changed"
+            "the source's masters have changed since the import began"
         );
         for replica in &mut block.replicas {
             let is_replica = replica.fields(&["INFO", "replication"])?.contains_key("master_host");

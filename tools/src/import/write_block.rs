@@ -50,14 +50,16 @@ impl WriteBlock {
                             block.replicas.push(client)
                         } else {
                             block.warnings.push(format!(
-                                "{replica} is not write-blocked: the Sentinels list it as a replica, but it is not related to the master"
+                                "{replica} is not write-blocked: the Sentinels list it as a replica, but \
+                                 it is not related to the master by replication"
                             ))
                         }
                     }
                     // The replica is running and could be promoted, so it must not stay writable.
                     Err(error) if !Failure::of(&error).is_unreachable() => {
                         return Err(error.context(
-                            "a replica cannot be write-blocked; the import's user must exist on each server",
+                            "a replica cannot be write-blocked (made to refuse writes); the import's user \
+                             must exist on each server",
                         ));
                     }
                     Err(error) => block.warnings.push(format!(

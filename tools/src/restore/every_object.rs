@@ -28,11 +28,14 @@ pub(super) fn verify(catalog: &Catalog) -> Result<()> {
         ));
     }
     for timeline in catalog.timelines.iter().filter(|timeline| timeline.is_overruled) {
-        print_line(format!("left out: {}, a branch that was not chosen", timeline.id.folder()));
+        print_line(format!(
+            "left out: {}, a branch that was not chosen when the shard's history diverged",
+            timeline.id.folder()
+        ));
     }
     let heads = catalog.shards().into_keys().flat_map(|shard| catalog.heads(shard));
     for name in heads.flat_map(|head| &head.complete).flat_map(|complete| &complete.garbled) {
-        print_line(format!("left out: {name}, which a master has found garbled"));
+        print_line(format!("left out: {name}, which a master has found garbled (corrupt)"));
     }
     let garbled = verified.garbled.iter().map(|(object, what)| format!("{object}: {what}"));
     let lost = verified.lost.iter().map(|(shard, until_ms)| {

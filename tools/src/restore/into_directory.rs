@@ -30,7 +30,8 @@ pub(super) fn check(directory: &Path) -> Result<()> {
         .map(|entry| entry.path());
     ensure!(
         found.is_none(),
-        "--dir needs a new or empty directory, and nothing is overwritten: {} is in the way",
+        "--dir needs a new or empty directory, and nothing is overwritten: {} is in the way; remove it, \
+         or choose another directory",
         found.unwrap_or_default().display()
     );
     Ok(())
@@ -123,7 +124,7 @@ fn write(reading: &Reading, root: &Path, raises_tokens: bool, setup: Option<&Set
         if reading.is_all() && !configured.is_empty() {
             record.configured.insert(DEFAULT.to_owned(), configured.clone());
         }
-        password_file::save(root, record.into()).context("cannot save the record of the passwords")?;
+        password_file::save(root, record.into()).context("cannot save the node's record of its passwords")?;
     }
     print_locks(locks);
     if raises_tokens {

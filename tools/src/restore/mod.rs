@@ -227,7 +227,10 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
         (None, Some(directory)) => {
             into_directory::restore(&reading, directory, arguments.raise_tokens, newest.latest().ok())?;
             if reading.is_all() {
-                of_users = newest.latest().map(drop).context("the directory has the keys, but no users");
+                of_users = newest
+                    .latest()
+                    .map(drop)
+                    .context("the directory has the keys, but no users: the users could not be restored");
             }
         }
         (None, None) => {

@@ -72,7 +72,8 @@ pub(super) fn choose_loss<'a>(archive: &Archive, catalog: &'a Catalog, name: &st
     };
     let cut = loss.cut(catalog).map_err(|error| anyhow!("{url}: {error}"))?;
     let mut lines = vec![format!(
-        "Reading {url} as the old master had it at {}, its last archived write before the failover",
+        "Reading {url} as the old master had it at {}, which is the time of that master's last archived \
+         write before the failover",
         utc(cut.at_ms)
     )];
     if catalog.shards().len() > 1 {
@@ -86,7 +87,7 @@ fn contents(archive: &Archive, catalog: &Catalog) -> String {
     match archive.catalogs.len() {
         1 => archive.contents(),
         _ => format!(
-            "This concerns the cluster {}; --cluster ID chooses another\n\n{}",
+            "This concerns the cluster {}; --cluster ID chooses another cluster\n\n{}",
             catalog.cluster,
             archive.contents()
         ),
@@ -102,7 +103,8 @@ fn explain(archive: &Archive, catalog: &Catalog, error: &PlanError) -> anyhow::E
         ),
         PlanError::Forked(heads) => fork_advice(heads),
         PlanError::TimeCameTwice(..) => {
-            "Add --occurrence last if the clock had been ahead, or --occurrence first if it was right until then"
+            "Add --occurrence last if the clock had been ahead before it was set back, or --occurrence \
+             first if the clock was right until it was set back"
                 .to_owned()
         }
         PlanError::TooEarly => "Choose a later point in time".to_owned(),

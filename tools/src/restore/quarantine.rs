@@ -162,7 +162,8 @@ fn quarantines_at(path: &Path) -> Result<Vec<(PathBuf, Form)>> {
     }
     ensure!(
         !found.is_empty(),
-        "{} is not a quarantine, and contains no quarantine with discarded writes",
+        "{} is not a quarantine (a directory of data that a node has set aside), and contains no \
+         quarantine with discarded writes",
         path.display()
     );
     Ok(found.into_iter().map(|((_, path), form)| (path, form)).collect())
@@ -231,7 +232,14 @@ impl Quarantine {
                 if !is_note(key.name) && key.name != STORED_KEY =>
             {
                 let library = library_format::decode(stored.bytes(&mut itoa::Buffer::new()));
-                self.load_library(library.context("a newer holdfast has stored a library of functions")?.1)
+                self.load_library(
+                    library
+                        .context(
+                            "a newer holdfast has stored a library of functions in a \
+                     format that this version cannot read",
+                        )?
+                        .1,
+                )
             }
             (DatabaseId::SYSTEM, _) => Ok(()),
             _ => self.load(key.database, key.name, key.value, key.expiry_ms),
@@ -392,7 +400,8 @@ impl Quarantine {
         reader::read_past_damage(path, first_lsn_of(path).unwrap_or_default(), &mut note, &mut |_| {
             is_damaged = true
         })?;
-        self.damage.extend(is_damaged.then(|| "jobs may be in the damaged part of its log".to_owned()));
+        self.damage
+            .extend(is_damaged.then(|| "some queue jobs may be in the damaged part of its log".to_owned()));
         for (database, key) in replaced {
             let Some(slot) = self.slots.get(&SlotId::from_key(&key)) else { continue };
             let mut jobs = in_flight::elements(slot, database, &key);

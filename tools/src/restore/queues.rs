@@ -51,7 +51,8 @@ pub(super) fn patterns_of(servers: &Servers) -> Result<Vec<String>> {
     match node.call::<BTreeMap<String, String>>(&["CONFIG", "GET", "at-least-once-keys"]) {
         Err(error) if Failure::of(&error).has_code(&["NOPERM"]) => {
             print_line(
-                "warning: this user cannot ask which lists are job queues; name the queues with --queue",
+                "warning: this user cannot ask which lists are job queues (the at-least-once-keys \
+                 setting); name the queues with --queue",
             );
             Ok(Vec::new())
         }
@@ -92,7 +93,9 @@ impl Queues {
                 let count = counted(equal.len() as u64, "job");
                 let job = quoted(&job[..job.len().min(100)]);
                 print_line(format!(
-                    "  left out: {count} equal to a job that is already waiting in the queue, such as {job}. With --equal-jobs all are added, also those that an earlier run has added"
+                    "  left out: {count} equal to a job that is already waiting in the queue, such as \
+                     {job}. With --equal-jobs such jobs are added anyway, even those that an earlier run \
+                     has already added"
                 ));
             }
             if let older @ 1.. = older.values().sum::<usize>() {

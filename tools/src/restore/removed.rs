@@ -299,7 +299,8 @@ impl<'c> Accident<'c> {
         });
         read.map_err(|error| match error.downcast_ref() {
             Some(ArchiveError::Damaged { .. }) => error.context(
-                "cannot find out which keys were deleted again since; use `holdfast restore --until`, which does not need this information",
+                "cannot find out which keys were deleted again since, because the archive is damaged; use \
+                 `holdfast restore --until`, which does not need this information",
             ),
             _ => error,
         })

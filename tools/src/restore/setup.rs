@@ -111,7 +111,8 @@ impl Users<'_> {
             let absent = Vec::from_iter(old.iter().map(|it| &*it.0).filter(|it| !present.contains_key(*it)));
             ensure!(
                 absent.is_empty(),
-                "the target has deleted users, so these users are left out: {}. With --users, --only NAME chooses among them",
+                "the target has deleted users, so these users are left out: {}. They may have been \
+                 deleted on purpose. To restore one of them, use --users --only NAME",
                 absent.join(" ")
             );
         }

@@ -35,7 +35,7 @@ fn check_standby(side: &Side) -> Result<()> {
             _ => ("may have data that the source lacks", "copy-again"),
         };
         bail!(
-            "{} is a standby, but its master {} does not follow, and {what}. Run: {}",
+            "{} is a standby, but its master {} does not follow the source, and {what}. Run: {}",
             side.name,
             stray.address,
             side.command_from(verb, &peer, None)
@@ -50,7 +50,8 @@ fn check_standby(side: &Side) -> Result<()> {
     let Role { standing, peer_name: peer, .. } = &other.state.role;
     match standing.phase {
         Phase::Superseded => bail!(
-            "{name} is superseded, because {peer} was promoted. To make it the standby: {}",
+            "{name} is superseded, because {peer} was promoted. It therefore rejects writes. To make it \
+             the standby: {}",
             side.command_from("copy-again", peer, None)
         ),
         _ if other.state.role.is_peer_writable => bail!(
@@ -87,7 +88,9 @@ pub fn status(mut side: Side, is_json: bool) -> Result<ExitCode> {
         lag.trouble.iter().for_each(|trouble| print_line(format!("         {trouble}")));
         print_line(format!("\n{}", lag.table().trim_end()));
         print_line(match lag.equal_ms {
-            Some(ms) => format!("\nEvery slot was found equal to the source's after {}", utc(ms)),
+            Some(ms) => {
+                format!("\nEvery slot was found equal to the source's in a comparison made after {}", utc(ms))
+            }
             None => "\nThe first comparison of all slots with the source's is not finished".to_owned(),
         });
     }
@@ -145,7 +148,7 @@ pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
     let term = first.role.standing.term;
     ensure!(
         first.role.asked.is_none_or(|it| it.until_ms < first.now_ms),
-        "another command has asked for a switch"
+        "another command has asked for a switch already"
     );
     if let Some(defect) = side.masters.iter().find_map(|it| it.state.progress.defect()) {
         bail!("not switched: {defect}");
@@ -179,7 +182,9 @@ pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
                 side.masters.retain(|it| it.standing().phase == Phase::Following);
                 open(&mut side, role)?;
                 bail!(
-                    "switched: {name} takes writes, and {source} takes none. But {source} does not follow yet: start holdfast standby follow, or check its output if it is running"
+                    "switched: {name} takes writes, and {source} takes none. But {source} does not follow \
+                     yet, so there is no standby: start holdfast standby follow, or check its output if it \
+                     is running"
                 );
             }
             Phase::Open => continue,
@@ -188,11 +193,15 @@ pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
             }
             _ if role.standing.is_switching => ensure!(
                 !is_silent,
-                "the switch is undecided, and {source} may take no writes: start holdfast standby follow. {if_lost}"
+                "the switch is undecided, and {source} may take no writes until it is completed or \
+                 aborted: start holdfast standby follow. {if_lost}"
             ),
             _ if role.asked != Some(asked) => bail!("not switched: {}\n{if_lost}", role.answer),
             _ if is_silent && side.change_first(|role| role.asked = None).is_ok() => {
-                bail!("not switched: no holdfast standby follow answers. Start that service. {if_lost}")
+                bail!(
+                    "not switched: no holdfast standby follow answers. That service carries out the \
+                     switch, so start it. {if_lost}"
+                )
             }
             _ => {}
         }

@@ -47,8 +47,8 @@ fn keep(address: &str, login: &Login, from: &[Position]) -> Result<String> {
     let path: String = ask(&mut connect(address, login, KEEP_TIMEOUT)?, "KEEP", &[&encode(&from)])?;
     if !path.is_empty() {
         print_line(format!(
-            "{address} has writes that the other cluster may lack. On its machine: holdfast wal diff --since -999d {path}
-\
+            "{address} has writes that the other cluster may lack. You can list those writes and restore \
+             the affected keys. On its machine: holdfast wal diff --since -999d {path}\n\
              To bring its keys back: holdfast restore --quarantine {path} --into HOST:PORT"
         ));
     }
@@ -143,7 +143,10 @@ impl Pair {
         let others = Vec::from_iter(own.all().map(|it| !is_superseded(it)));
         let changed = self.sides[side].change(changes, CHANGE_TIMEOUT);
         for (master, _) in self.sides[side].all().zip(others).filter(|(it, was)| *was && is_superseded(it)) {
-            print_line(format!("superseded: {} takes no more writes", master.address));
+            print_line(format!(
+                "superseded: {} takes no more writes, because the other cluster has taken over",
+                master.address
+            ));
         }
         changed
     }
@@ -280,7 +283,8 @@ impl Pair {
         if let Some(closed) = source.masters.iter().find(|it| !it.standing().takes_writes()) {
             ensure!(!self.is_paired(0, closed), "{from} takes no writes yet");
             return refuse(format!(
-                "{from} is a standby of {} or superseded by it: follow that cluster",
+                "{from} is a standby of {} or superseded by it, so it cannot be a source: follow that \
+                 other cluster instead",
                 closed.state.role.peer_name
             ));
         }
@@ -303,7 +307,11 @@ impl Pair {
         let is_superseded = |it: &&Master| it.standing().phase == Phase::Superseded && self.is_paired(1, it);
         let superseded =
             || standby.all().filter(is_superseded).map(|it| it.state.role.kept_at(it.state.node));
-        ensure!(superseded().all(|kept| kept.is_some()), "{to} is quarantining the writes that only it has");
+        ensure!(
+            superseded().all(|kept| kept.is_some()),
+            "{to} is quarantining the writes that only it has: it moves them aside before it follows the \
+             source"
+        );
         // If the source was opened with an incomplete copy, it may lack data that it had received from the
         // superseded cluster.
         let has_all = source.has_opened_whole();
@@ -312,7 +320,8 @@ impl Pair {
                 || superseded()
                     .flatten()
                     .all(|kept| kept.is_empty() && (has_all || standby.stray().is_some())),
-            "{to} is superseded, and may have data that {from} lacks. To quarantine that data, and make {to} the standby: {again}"
+            "{to} is superseded, and may have data that {from} lacks. To quarantine that data (move it \
+             aside), and make {to} the standby: {again}"
         );
         let is_open = due().any(|(_, it)| it.standing().takes_writes());
         if is_open && due().count() == standby.masters.len() && standby.survey(CHANGE_TIMEOUT)?.keys > 0 {
@@ -375,7 +384,8 @@ impl Pair {
 
     /// Why the cluster `side` could not take over, although it has the data.
     pub fn unfit(&self, side: usize) -> Option<String> {
-        let older = "the standby has older formats than its source: upgrade it, and run holdfast upgrade finish there";
+        let older = "the standby has older formats than its source for storing data: upgrade it, and run \
+             holdfast upgrade finish there";
         let unfit = self
             .missing_databases(side)
             .or_else(|| self.missing_search(side))

@@ -72,7 +72,8 @@ pub fn end(mut side: Side, yes: bool, partial: bool) -> Result<()> {
     let name = side.name.clone();
     if side.masters.iter().all(|it| it.standing().takes_writes()) {
         print_line(format!(
-            "{name} continues to take writes. It stops keeping log for standbys, and no longer blocks writes at an old source."
+            "{name} continues to take writes. It stops keeping log for standbys, and no longer tries to \
+             block writes at a cluster that it used to follow."
         ));
     } else {
         print_line(format!(
@@ -170,9 +171,10 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
             "{name} takes no writes, because {source} may have taken over. It lacks whatever {source} has acknowledged since."
         )),
     }
-    let until_blocked = "Its writes are blocked as soon as holdfast standby follow reaches it";
+    let until_blocked = "Its writes are blocked as soon as holdfast standby follow reaches that cluster";
     print_line(format!(
-        "{source} may still take writes. {until_blocked}; until then, only you can keep clients away from it."
+        "{source} may still take writes. {until_blocked}; until then, only you can keep clients away from \
+         it, because nothing does so automatically."
     ));
     check(lag.as_ref().is_none_or(|lag| is_complete(&side, lag)))?;
     if is_dry {

@@ -108,7 +108,8 @@ impl Reader<'_> {
                     self.deliver(asked, News::WentBack(position))?;
                     *self.position = position;
                     bail!(
-                        "{} has gone back in time: its log no longer contains records that the standby has read",
+                        "{} has gone back in time to older data: its log no longer contains records that \
+                         the standby has read",
                         self.client.address
                     );
                 }
@@ -221,7 +222,9 @@ fn decode_snapshot(
         if !body.is_empty() {
             Step::Apply.push(&mut part.steps, part.slot, &[body.finish()]);
         }
-        chunks = chunks.get(header.chunk_length() as usize..).context("a slot snapshot is cut short")?;
+        chunks = chunks
+            .get(header.chunk_length() as usize..)
+            .context("a slot snapshot from the source is truncated")?;
     }
     Ok(())
 }

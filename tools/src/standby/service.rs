@@ -105,7 +105,10 @@ pub fn follow(sides: [Side; 2], task: Task) -> Result<()> {
         }
         if task == Task::CopyAgain && !service.copies_again {
             let status = service.pair.sides[1].command("status");
-            print_line(format!("holdfast standby follow makes the copy. To see the progress: {status}"));
+            print_line(format!(
+                "holdfast standby follow makes the copy, so that service must be running. To see the \
+                 progress: {status}"
+            ));
             return Ok(());
         }
         sleep(TICK);
@@ -235,7 +238,8 @@ impl Service {
         let again = old.command_from("copy-again", to, Some(&self.pair.sides[side].login));
         if let Some(stray) = old.stray().filter(|it| it.standing().phase == Phase::Superseded) {
             bail!(
-                "{} is superseded, and may have data that {to} lacks. To let it follow again: {again}",
+                "{} is superseded, and may have data that {to} lacks. To replace its data and let it \
+                 follow again: {again}",
                 stray.address
             );
         }
@@ -276,7 +280,7 @@ impl Service {
         if let Some(master) = other.masters.iter().find(is_foreign) {
             self.session = None;
             bail!(
-                "{} is itself a standby of {}, or superseded by it",
+                "{} is itself a standby of {}, or superseded by it, so it cannot be a source",
                 master.address,
                 master.state.role.peer_name
             );
@@ -368,7 +372,7 @@ impl Service {
             Err(_) if !is_late => return Ok(()),
             Err(error) => error,
             // The operator's command has timed out, so a switch now would come as a surprise.
-            Ok(()) if is_late => anyhow::anyhow!("the standby was not ready in time"),
+            Ok(()) if is_late => anyhow::anyhow!("the standby was not ready in time for the switch"),
             Ok(()) => match switch::attempt(&mut self.pair, side, session, max_pause, &mut self.pause) {
                 Ok(()) => {
                     let summary =

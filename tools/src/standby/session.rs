@@ -79,7 +79,10 @@ impl Outlet for Queues {
     fn deliver(&self, delivery: Delivery) -> Result<()> {
         self.shared.unstored_losses.fetch_add(losses_in(&delivery) * self.senders.len(), Relaxed);
         let delivery = Arc::new(delivery);
-        ensure!(self.senders.iter().all(|sender| send(sender, delivery.clone())), "the session has ended");
+        ensure!(
+            self.senders.iter().all(|sender| send(sender, delivery.clone())),
+            "cannot pass data on to the standby, because the copying session has ended"
+        );
         Ok(())
     }
 

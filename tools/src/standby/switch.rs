@@ -31,7 +31,7 @@ impl Pause {
     pub fn text(&self, max_pause: Duration) -> String {
         let seconds = self.ended.as_secs_f64();
         match self.since {
-            Some(_) => "The source refuses writes until the service reaches it again".to_owned(),
+            Some(_) => "The source refuses writes until holdfast standby follow reaches it again".to_owned(),
             None if self.ended.is_zero() => String::new(),
             None if self.ended > max_pause => {
                 format!("{seconds:.2} s without writes in all, which is MORE THAN --max-pause")
@@ -48,7 +48,7 @@ pub fn check_ready(pair: &Pair, side: usize, session: &Session, max_pause: Durat
     // After the switch, the old source has to be able to read what the standby writes.
     ensure!(
         !pair.has_older_formats(1 - side),
-        "{} has older formats: upgrade it, and run holdfast upgrade finish there",
+        "{} has older formats for storing data: upgrade it, and run holdfast upgrade finish there",
         source.name
     );
     // During a password change, the standby has a copy of both passwords. Once it is the source, it would
@@ -105,7 +105,10 @@ pub fn attempt(
     // source.
     let deadline = began + max_pause * 3 / 4;
     let left = || deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
-    source.change(changes.context("a master of the source takes no writes")?, left())?;
+    source.change(
+        changes.context("a master of the source takes no writes at present, so the switch cannot begin")?,
+        left(),
+    )?;
     // The masters' answers show the slots as they are now, and no slot can migrate any more.
     source.check_whole()?;
     let has_caught_up =

@@ -112,7 +112,8 @@ pub(super) fn config_for(arguments: &UpArguments) -> Result<LocalClusterConfig> 
             None => format!("a cluster of {} masters with {} replicas each", found.masters, found.replicas),
         };
         bail!(
-            "{0} holds {kind} at {1} from port {2}. To start it: holdfast up --dir {0}. For other nodes use another --dir",
+            "{0} holds {kind} at {1} from port {2}. To start it: holdfast up --dir {0}. To start a \
+             different set of nodes, use another --dir",
             dir.display(),
             found.host,
             found.first_port,
@@ -127,20 +128,24 @@ pub(super) fn check_layout(arguments: &UpArguments) -> Result<()> {
     let UpArguments { replica_set, masters, replicas, sentinel, .. } = arguments;
     ensure!(
         !sentinel,
-        "there are no separate Sentinels: each member of a replica set answers as one. Run {SET}"
+        "there are no separate Sentinels: each member of a replica set answers as a Sentinel. Run {SET}"
     );
     match (replica_set, masters, replicas) {
         (Some(_), None | Some(1), None | Some(2)) | (None, None | Some(3..), _) => Ok(()),
         (Some(_), ..) => bail!(
-            "--replica-set starts one master and two replicas: leave out --masters and --replicas. More members join with \
-             holdfast cluster add. Several masters are a cluster: leave out --replica-set"
+            "--replica-set starts one master and two replicas: leave out --masters and --replicas. More \
+             members join with holdfast cluster add. Several masters are a cluster: for that, leave out \
+             --replica-set"
         ),
-        (None, Some(1), Some(0)) => bail!("one master without replicas is a lone node. Run holdfast server"),
+        (None, Some(1), Some(0)) => bail!(
+            "one master without replicas is a lone node, which holdfast up does not start. Run holdfast \
+             server"
+        ),
         (None, Some(1), _) => bail!("one master with replicas is a replica set. Run {SET}"),
         (None, Some(masters), _) => bail!(
-            "--masters {masters} is refused: failover needs a majority of masters, and with fewer than three \
-             the loss of one machine leaves none. Use at least three masters; or, for one master with replicas, \
-             run {SET}"
+            "--masters {masters} is refused: failover needs a majority of masters, and with fewer than \
+             three the loss of one machine leaves no majority. Use at least three masters; or, for one \
+             master with replicas, run {SET}"
         ),
     }
 }

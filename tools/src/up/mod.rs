@@ -56,12 +56,12 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     let mut config = config_for(arguments)?;
     let earlier = kept_options(&arguments.dir)?;
     let (options, kept_names) = merge(&earlier, &arguments.forget, &arguments.options)
-        .context("no node was started, and none of the options after -- is kept")?;
+        .context("no node was started, and none of the options after -- is kept for later runs")?;
     let last =
         u32::from(config.first_port) + u32::from(config.masters) * (1 + u32::from(config.replicas)) + 10_000;
     ensure!(
         last <= 65_536,
-        "--port {} is too high: the bus ports, 10000 above, would exceed 65535",
+        "--port {} is too high: the bus ports, which are 10000 above the client ports, would exceed 65535",
         config.first_port
     );
     let running = running_nodes(&arguments.dir, &config);
@@ -131,7 +131,8 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     let mut cluster = started.map_err(|error| if changed.is_empty() {
 error
 } else {
-anyhow!("{error:#}\nThe change of {changed} is kept. If that is the cause, give another value, or use --forget")
+anyhow!("{error:#}\nThe change of {changed} is kept for later runs. If that change caused this error, give \
+     another value, or use --forget")
 })?;
     let failed = Vec::from_iter(cluster.unanswering.iter().map(|node| node.port));
     ports.retain(|port| !failed.contains(port));

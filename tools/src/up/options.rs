@@ -24,8 +24,10 @@ pub(super) fn secret(dir: &Path) -> Result<String> {
         let mut secret = [0; 32];
         random::fill(&mut secret).context("cannot create a secret")?;
         let secret: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
-        let text =
-            format!("# Made by holdfast up; all nodes of this cluster have it.\ncluster-secret {secret}\n");
+        let text = format!(
+            "# Made by holdfast up; all nodes of this cluster share this secret.\n\
+                 cluster-secret {secret}\n"
+        );
         // Only this user can read the new file.
         replace_file(&path, text.as_bytes()).with_context(|| format!("cannot write {}", path.display()))?;
     }
@@ -107,14 +109,18 @@ fn lines_of(words: &[String]) -> Result<String> {
             ),
             "replica-set" => bail!("--replica-set is an option of holdfast up itself: put it before --"),
             "port" | "service-port" | "sentinel-port" => {
-                bail!("holdfast up gives each node its ports. To move them all, put --port before --")
+                bail!(
+                    "holdfast up gives each node its ports. To choose a different range of ports, put \
+                     --port before --"
+                )
             }
             "replicaof" | "slaveof" | "sentinel" => {
                 bail!("a master with replicas and Sentinels is a replica set. Run holdfast up --replica-set")
             }
             "cluster-enabled" if line.words[1..] == ["no"] => {
                 bail!(
-                    "one Redis without slots is a replica set (holdfast up --replica-set), or a lone node (holdfast server)"
+                    "--cluster-enabled no is not supported here: one Redis without slots is a replica set \
+                     (holdfast up --replica-set), or a lone node (holdfast server)"
                 )
             }
             name if name.contains('=') => bail!("--{}: write a space before the value, not =", name_of(name)),

@@ -109,7 +109,7 @@ impl LocalNode {
             let lines: Vec<&str> = text.lines().collect();
             let tail = lines[lines.len().saturating_sub(8)..].join("\n  ");
             bail!(
-                "the node on port {} ended with {status}; the end of {}:\n  {tail}",
+                "the node on port {} ended with {status}; the last lines of {}:\n  {tail}",
                 self.port,
                 self.log.display()
             );

@@ -25,7 +25,8 @@ pub(super) fn explain(directory: &Path, error: OpenError) -> anyhow::Error {
     };
     match reader::can_start_from(directory, covered) {
         Ok(true) => anyhow::Error::new(error).context(
-            "nothing is lost: slot snapshots hold this part of the log, and the node's next start quarantines it",
+            "nothing is lost: slot snapshots hold this part of the log, and the node's next start \
+             quarantines it (moves it aside)",
         ),
         Ok(false) => error.into(),
         Err(needed) => needed.into(),

@@ -52,8 +52,8 @@ pub(super) fn history(arguments: &HistoryArguments, out: &mut dyn Write) -> Resu
                 return Ok(());
             }
             let what: Vec<String> = match WriterNumber::of(&record.header) {
-                WriterNumber::MOVED_HERE => vec!["its slot has moved here".into()],
-                WriterNumber::MOVED_AWAY => vec!["its slot has moved away".into()],
+                WriterNumber::MOVED_HERE => vec!["its slot has moved to this shard".into()],
+                WriterNumber::MOVED_AWAY => vec!["its slot has moved to another shard".into()],
                 WriterNumber::MOVING => Vec::new(),
                 _ => {
                     let own = changes.mutations.iter().filter(|(database, mutation)| {

@@ -46,7 +46,8 @@ pub(super) fn ls(directory: &Path, past_damage: bool, out: &mut dyn Write) -> Re
     if let Some(torn) = &found.torn {
         writeln!(
             out,
-            "the log ends at LSN {}: after it {torn} (this is above the durable watermark, so it is not damage)",
+            "the log ends at LSN {}: after it {torn} (this is above the durable watermark, the position \
+             up to which the log was synced, so it is not damage)",
             found.end_lsn
         )?;
     }

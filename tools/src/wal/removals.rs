@@ -162,7 +162,11 @@ impl Removals {
             }
         }
         if commands.len() > ROWS_SHOWN {
-            writeln!(out, "and {} earlier ones: --until shows them", commands.len() - ROWS_SHOWN)?;
+            writeln!(
+                out,
+                "and {} earlier ones: --until shows them if you give it an earlier time",
+                commands.len() - ROWS_SHOWN
+            )?;
         }
         if !commands.is_empty() {
             writeln!(out)?;

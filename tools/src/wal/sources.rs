@@ -76,7 +76,7 @@ impl Span {
         );
         let url = self.url();
         let is_one = self.directories.len() + usize::from(self.options.archive.is_some()) < 2;
-        ensure!(is_one || url.is_none(), "give directories or one archive, not both");
+        ensure!(is_one || url.is_none(), "name either data directories or one archive, not both");
         if self.directories.is_empty() || url.is_some() {
             let options = ArchiveOptions { archive: url, ..self.options.clone() };
             return Logs::for_archive(options.open()?);
@@ -85,7 +85,7 @@ impl Span {
         for directory in &self.directories {
             ensure!(
                 directory.exists() || !directory.to_string_lossy().contains(':'),
-                "{} is not a directory; a node is named with --node",
+                "{} is not a directory; to name a running node, use --node",
                 directory.display()
             );
             logs.extend(logs_at(directory)?);
@@ -292,7 +292,7 @@ fn read_archive(
             );
         }
         if gone_ms.is_none() && catalog.of_shard(shard).next().is_none() {
-            lacking.push(format!("the archive has nothing of the shard {}", short(shard)));
+            lacking.push(format!("the archive contains no data of the shard {}", short(shard)));
         }
     }
     let bytes = wanted.iter().flat_map(|(_, chunks)| chunks).map(|chunk| chunk.end.since(chunk.first)).sum();

@@ -135,11 +135,16 @@ fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
     }
     if let Some(torn) = &found.torn {
         let behind = found.cut_end.since(found.end_lsn);
-        writeln!(out, "after it: {torn}. This is a torn tail, not damage")?;
+        writeln!(
+            out,
+            "after it: {torn}. This is a torn tail, not damage: a crash left the last write incomplete, \
+             which is normal"
+        )?;
         if behind > 0 {
             writeln!(
                 out,
-                "{behind} bytes of records after the torn tail were not known to be on the disk; the next start quarantines them"
+                "{behind} bytes of records after the torn tail were not known to be on the disk; the next \
+                 start quarantines them (moves them aside)"
             )?;
         }
     }

@@ -79,7 +79,9 @@ fn check_databases(source: &dyn Source, masters: &[(String, u16)], login: &Login
         if numbers.len() < all { source.databases_from(numbers.len() as u8)? } else { BTreeSet::new() };
     let Some(last) = lacking.last() else { return Ok(()) };
     bail!(
-        "nothing was restored: there are keys in database {}, and the target has only {}. Set `databases`, or in a cluster `cluster-databases`, to {} on its nodes; or choose keys with `restore --database`",
+        "nothing was restored: there are keys in database {}, and the target has only {} databases. Set \
+         `databases`, or in a cluster `cluster-databases`, to {} on its nodes; or choose keys with \
+         `restore --database`",
         Vec::from_iter(lacking.iter().map(u8::to_string)).join(", "),
         counted(numbers.len() as u64, "database"),
         last + 1
@@ -130,7 +132,8 @@ pub(super) fn restore(
         |(process, count): (String, u64)| count.saturating_sub(*evicted_before.get(&process).unwrap_or(&0));
     match evicted(servers).into_iter().map(since).sum() {
         evicted @ 1.. if !options.is_dry => bail!(
-            "the target has evicted {} meanwhile (maxmemory-policy), so not all keys are there. Raise maxmemory, and run this again",
+            "the target has evicted {} meanwhile (maxmemory-policy), so not all keys are there after the \
+             restore. Raise maxmemory, and run this again",
             counted(evicted, "key")
         ),
         _ => Ok(()),

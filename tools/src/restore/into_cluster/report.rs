@@ -112,7 +112,8 @@ impl Report {
         }
         if !self.unmerged.is_empty() {
             let text = format!(
-                "not replaced: {}, such as {}. The quarantine has only their newest changes, which holdfast wal dump shows",
+                "not replaced: {}, such as {}. The quarantine has only their newest changes, not their \
+                 whole values; holdfast wal dump shows those changes",
                 counted(self.unmerged.len() as u64, "key"),
                 self.unmerged[..self.unmerged.len().min(EXAMPLES)].join(" ")
             );
@@ -128,7 +129,8 @@ impl Report {
 pub fn print_locks(count: u64) {
     if count > 0 {
         print_line(format!(
-            "Left out: {} of HF.LOCK. Their tokens may have been superseded, so their holders must take them again",
+            "Left out: {} of HF.LOCK. Newer fencing tokens may have been issued for these locks, so their \
+             holders must acquire the locks again",
             counted(count, "lock")
         ));
     }

@@ -235,7 +235,8 @@ impl<'s> Sender<'s> {
                 lacking.insert(&set.name);
             }
         }
-        let why = "the archive lacks parts of the set at this point in time; those parts stay as they are in the target";
+        let why = "the archive lacks parts of the partitioned sorted set at this point in time; those parts \
+             stay as they are in the target";
         lacking.into_iter().try_for_each(|name| self.report.add(name, Outcome::Refused(why.into())))
     }
 
@@ -243,12 +244,10 @@ impl<'s> Sender<'s> {
         let code = |(name, (_, stored)): (&Vec<u8>, &(_, Vec<u8>))| {
             Some((String::from_utf8_lossy(name).into_owned(), library_format::decode(stored)?.1))
         };
-        let libraries = extras
-            .libraries
-            .iter()
-            .map(code)
-            .collect::<Option<BTreeMap<_, _>>>()
-            .context("a newer holdfast has stored a library of functions")?;
+        let libraries = extras.libraries.iter().map(code).collect::<Option<BTreeMap<_, _>>>().context(
+            "a newer holdfast has stored a library of functions in a format that this version cannot \
+                 read",
+        )?;
         if !libraries.is_empty() {
             let names = Vec::from_iter(libraries.keys().map(String::as_str)).join(" ");
             let come = if self.options.is_dry { "would come" } else { "come" };

@@ -391,7 +391,7 @@ impl Follower {
             }
             ensure!(
                 lsn == chunk.to.lsn,
-                "the records of shard {shard} end at LSN {lsn}, not {}",
+                "the records of shard {shard} end at LSN {lsn}, but should end at LSN {}",
                 chunk.to.lsn
             );
             if lsn > had.lsn {

@@ -71,8 +71,10 @@ impl Stopped {
         match Vec::from_iter(reasons.into_iter().filter_map(sentence)).join("; ") {
             all if all.is_empty() => all,
             all => format!(
-                "{all}. These slots have stopped, and keep their keys. To quarantine these keys and follow the source again: holdfast standby copy-again. \
-                 To continue with the standby's data instead: holdfast standby promote"
+                "{all}. These slots have stopped, which means that they no longer follow the source, and \
+                 they keep their keys. To quarantine these keys (move them aside) and follow the source \
+                 again: holdfast standby copy-again. To continue with the standby's data instead: holdfast \
+                 standby promote"
             ),
         }
     }

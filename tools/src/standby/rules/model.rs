@@ -135,11 +135,11 @@ impl World {
         if !self.has_promotion && writes(self.now, 0).contains(&true) && writes(self.now, 1).contains(&true) {
             Some("both clusters take writes without a promotion")
         } else if !self.has_promotion && self.now.iter().any(|one| one.phase == Phase::Superseded) {
-            Some("a switch needs a new copy")
+            Some("a planned switch has left the old source unable to follow without a new full copy")
         } else if writes(settled, 1 - won).contains(&true) {
-            Some("the cluster that has lost still takes writes")
+            Some("the former primary cluster still accepts writes, although the other cluster has taken over")
         } else if writes(settled, won).contains(&false) {
-            Some("the cluster that was opened last takes no writes")
+            Some("the cluster that was most recently opened for writes does not accept writes")
         } else {
             None
         }

@@ -153,7 +153,9 @@ fn print_record(
     let what = match fragment {
         _ if !texts.is_empty() => texts.join("; "),
         Some(_) => {
-            "a fragment of a long change; the last fragment shows the change, unless --from skips the first fragment".to_owned()
+            "a fragment of a long change that spans several records; the last fragment shows the change, \
+             unless --from skips the first fragment"
+                .to_owned()
         }
         None => format!("{:?}", header.kind),
     };
