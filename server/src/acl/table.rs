@@ -287,12 +287,12 @@ impl Users {
         let ignored: Vec<&String> = sources.files.iter().filter(differs).map(|(name, _)| name).collect();
         if sources.prefers_files {
             tracing::warn!(
-                "users-from-file is set: this node ignores the stored users. The next change of users on this node replaces all stored users with this node's users. Remove the directive after that change"
+                "users-from-file is set: this node ignores the stored users. The next ACL change on this node replaces all stored users with this node's users. Remove the directive after that change"
             );
         } else if sources.stored.is_none() && !ignored.is_empty() {
             tracing::warn!(
                 users = ?ignored,
-                "the users in this node's files differ from the stored users, and the stored users take precedence. ACL SAVE updates aclfile, and ACL LOAD stores its users. Without aclfile, CONFIG REWRITE updates the configuration"
+                "the users in this node's files differ from the stored users (those saved in the data by ACL commands), and the stored users take precedence. ACL SAVE writes the stored users to aclfile, and ACL LOAD stores the users from aclfile. Without aclfile, CONFIG REWRITE writes the stored users to the configuration file"
             );
         }
         sources.stored = Some(stored.clone());
@@ -431,7 +431,10 @@ impl Users {
     /// When this version cannot read one of them. The node would not start with that file.
     pub fn lines_to_save(&self, mut rules: UserRules) -> Result<String, String> {
         if let Some(name) = self.table().unreadable().first() {
-            return Err(format!("This version cannot read the user {name}: see holdfast status"));
+            return Err(format!(
+                "This version cannot read the user {name}, which another version of holdfast has stored: \
+                 see holdfast status"
+            ));
         }
         let sources = self.sources.lock();
         // A saved line for `default` would keep the previous password valid after `requirepass-previous` is

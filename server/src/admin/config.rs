@@ -143,7 +143,10 @@ fn not_for_all(directive: &Directive) -> CommandError {
     failed(match directive.status {
         Status::NotNeeded(why) | Status::Unsupported(why) => format!("{name} has no effect: {why}"),
         _ if directive.secrecy != Secrecy::Public => {
-            format!("{name} is a secret: see docs/operations/secret.md")
+            format!(
+                "{name} is a secret, so it cannot be stored as a setting for all nodes: see \
+                 docs/operations/secret.md"
+            )
         }
         _ if !directive.changes_at_run_time => {
             format!("{name} needs a restart: change it in each node's configuration file")
@@ -257,7 +260,7 @@ fn stored_names(node: &Node, pairs: &[Pair<'_>], is_for_all: bool) -> CommandRes
             return Err(not_for_all(directive));
         } else if stored.contains_key(name) && node.config.would_change(name, value) {
             return Err(failed(format!(
-                "{name} has a stored value. To change it: holdfast config set {name} VALUE. To use the configuration files again: holdfast config unset {name}"
+                "{name} has a stored value, which applies to all nodes and overrides their configuration files. To change it: holdfast config set {name} VALUE. To use the configuration files again: holdfast config unset {name}"
             )));
         }
     }

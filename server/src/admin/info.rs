@@ -462,7 +462,8 @@ fn safety(node: &Node, text: &mut String) {
         line(text, format_args!("{PROBLEM_PREFIX}slow_writes:{what}{BEFORE_REMEDY}{remedy}"));
     }
     if let Some(why) = readiness::why_not_forwarding(node) {
-        let what = format!("this node cannot forward its clients' requests, and is not ready: {why}");
+        let what =
+            format!("this node cannot forward its clients' requests to the master, and is not ready: {why}");
         let remedy = "check the network between this node and the master for an outage, packet loss and a wrong MTU (docs/operations/runbook/slow.md)";
         line(text, format_args!("{PROBLEM_PREFIX}forwarding:{what}{BEFORE_REMEDY}{remedy}"));
     }

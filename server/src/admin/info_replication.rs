@@ -138,8 +138,8 @@ pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
     let cluster = node.cluster.as_ref()?;
     let SlowWrites { culprit, percent } = cluster.slow_writes()?;
     let cause = match culprit {
-        Culprit::OwnProcess => "its process stands still".to_owned(),
-        Culprit::OwnDisk => "its disk stands still".to_owned(),
+        Culprit::OwnProcess => "this master's process is stalled".to_owned(),
+        Culprit::OwnDisk => "this master's disk is stalled".to_owned(),
         Culprit::OwnLink => "its own network loses or delays large packets".to_owned(),
         Culprit::PathToVoters => {
             "no replica answers, and large packets do not pass between this master and the other voters"

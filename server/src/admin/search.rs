@@ -80,7 +80,8 @@ pub fn info_problems(node: &Node, text: &mut String) {
     let is_off = node.has_index_definitions() && !node.config.snapshot().search_indexes;
     let off = || {
         (
-            "this node answers no search, because of 'search-indexes no'".to_owned(),
+            "this node answers no search commands, because it is configured with 'search-indexes no'"
+                .to_owned(),
             "restart the node without that setting",
         )
     };

@@ -142,13 +142,15 @@ impl Report {
                 let others = rivals.iter();
                 let others: Vec<String> = others.map(u64::to_string).collect();
                 format!(
-                    "this node writes the timeline {own}, but a different log was found in {}",
+                    "this node writes the timeline {own} of the archive, but a different log was found in {}",
                     others.join(" and ")
                 )
             }
-            Health::Damaged if !self.lacks_key => damage
-                .clone()
-                .unwrap_or_else(|| "another node has written to this node's timeline".to_owned()),
+            Health::Damaged if !self.lacks_key => damage.clone().unwrap_or_else(|| {
+                "another node has written to this node's timeline (its part of the shard's \
+                 log in the archive)"
+                    .to_owned()
+            }),
             Health::Unshared if let Some(why) = other_key => {
                 format!("another shard uses a different archive-key-file: {why}")
             }

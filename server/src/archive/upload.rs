@@ -137,7 +137,8 @@ pub async fn look_after(node: Arc<dyn Host>) {
         if std::mem::replace(&mut was_on, is_on) || is_on {
             let store = node.store().clone();
             if let Err(error) = platform::spawn_blocking(move || store.release_archived_log()).await {
-                tracing::error!(%error, "archived log could not be released");
+                tracing::error!(%error, "could not delete the local log files that are no longer needed for \
+                    the archive or a standby");
             }
         }
         // A node that has just started and does not serve yet may not know its cluster's time.
@@ -154,12 +155,17 @@ pub async fn look_after(node: Arc<dyn Host>) {
         let health = if is_settled { health } else { said.0 };
         match (std::mem::replace(&mut said.0, health), health) {
             (before, Health::Forked) if before != health => {
-                tracing::error!(error, "the archive has forked: to restore, you must choose a branch");
+                tracing::error!(
+                    error,
+                    "the archive has forked into two diverging histories of this shard: to restore, you \
+                     must choose a branch"
+                );
             }
             (before, Health::Unshared) if before != health => {
                 tracing::warn!(
                     error,
-                    "the archive is not the same for all nodes, or a master has not begun to upload"
+                    "the archive is not the same for all nodes, or a master has not begun to upload; check \
+                     that all nodes use the same archive location and archive-key-file"
                 );
             }
             (before, Health::Behind) if !matches!(before, Health::Behind | Health::Gap) => {
@@ -173,7 +179,7 @@ pub async fn look_after(node: Arc<dyn Host>) {
                 tracing::error!(
                     behind_s,
                     error,
-                    "log that the archive lacks was released: the points in time that this log covered cannot be restored"
+                    "this node has deleted log records that were not archived yet: the points in time that these records covered cannot be restored"
                 );
             }
             (before, Health::Ok) if !matches!(before, Health::Ok | Health::Off | Health::Starting) => {
@@ -345,7 +351,7 @@ pub fn begin_backup(node: Arc<dyn Host>) -> Result<mpsc::Receiver<BackupObject>,
     let work = move || {
         let client = Arc::new(ToClient(sender));
         if let Err(error) = back_up(&*sending, &client) {
-            tracing::info!(%error, "a backup has ended early");
+            tracing::info!(%error, "a backup has ended early, so it is incomplete");
             // A client that has left needs no answer.
             client.send(Err(error)).ok();
         }

@@ -340,7 +340,8 @@ pub(crate) fn refused_change(context: &DataContext<'_, '_>, why: Refusal) -> Com
     if why == Refusal::Closed {
         // The command cannot have the write flag, or it would have been refused earlier.
         let command = context.arguments[0].escape_ascii();
-        tracing::error!(%command, "a reading command tried to change a replica; it was refused");
+        tracing::error!(%command, "a command without the write flag tried to change data on a replica; the \
+            change was refused");
     }
     CommandError::refused(why)
 }

@@ -52,9 +52,11 @@ pub fn restore(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult 
     data.take_piece(transfer, number(arguments[3])?, piece, room).map_err(|fault| match fault {
         PieceFault::Refused(why) => why.into(),
         PieceFault::NoRoom => CommandError::Oom,
-        PieceFault::Stale => {
-            CommandError::Text("STALE The earlier pieces of this value are no longer available".into())
-        }
+        PieceFault::Stale => CommandError::Text(
+            "STALE The earlier pieces of this value are no longer available: send the value \
+             again from its beginning"
+                .into(),
+        ),
         PieceFault::Invalid => CommandError::Text("ERR Bad data format".into()),
         PieceFault::Exists => CommandError::Text("BUSYKEY Target key name already exists.".into()),
     })?;

@@ -55,7 +55,7 @@ pub fn check_kept(old: &Config, new: &Config, own: &str) -> Result<(), String> {
         |config: &Config| config.bind.iter().any(|address| is_wildcard(address) || host(address) == own);
     if !own.is_empty() && has_own(old) && !has_own(new) {
         return Err(format!(
-            "clients and other nodes know this node as {own}: keep that address, or change bind in the file and restart the node"
+            "clients and other nodes know this node as {own}: keep that address in bind, or change bind in the file and restart the node"
         ));
     }
     Ok(())

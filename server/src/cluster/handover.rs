@@ -54,11 +54,11 @@ impl fmt::Display for HandoverError {
             }
             Self::UnderWay => "ERR FAILOVER already in progress.",
             Self::Electing => {
-                "ERR there is no master that could hand over: an election is under way. If it does not end, `holdfast status` shows why"
+                "ERR there is no master that could hand over its role: an election is under way. If the election does not end, `holdfast status` shows why"
             }
             Self::NoneUnderWay => "ERR No failover in progress.",
             Self::MasterSilent => {
-                "ERR the master does not answer, so it cannot hand over. Wait for an election to replace the master"
+                "ERR the master does not answer, so it cannot hand over its role. Wait for an election to replace the master"
             }
             Self::NotAReplica => "ERR FAILOVER target HOST and PORT is not a replica.",
             Self::NoSuccessor => "ERR no matching replica can take over now: `holdfast status` shows why",

@@ -147,7 +147,9 @@ pub fn on_own_port(routes: &Routes) -> OnOwnPort {
         (Owner::Unassigned, _) | (_, Some(DownReason::SlotUnassigned | DownReason::NotJoined)) => {
             "MASTERDOWN This replica set is not formed yet, or this node has not joined it. holdfast status says what to do"
         }
-        (_, Some(DownReason::Copy)) => "MASTERDOWN This node runs on a copy of another member's directory",
+        (_, Some(DownReason::Copy)) => {
+            "MASTERDOWN This node runs on a copy of another member's directory, so it does not serve clients"
+        }
         (Owner::Other(_), _) => {
             "MASTERDOWN This member holds no data. Use its service-port, which forwards to the master"
         }

@@ -107,7 +107,7 @@ impl Config {
         match self.cluster_port {
             0 => self.any_port().checked_add(BUS_PORT_OFFSET).ok_or_else(|| {
                 format!(
-                    "port {} leaves no room for the cluster bus {BUS_PORT_OFFSET} above it: set cluster-port, or use a port up to {}",
+                    "port {} leaves no room for the cluster bus, whose port is {BUS_PORT_OFFSET} higher by default: set cluster-port, or use a port up to {}",
                     self.any_port(),
                     u16::MAX - BUS_PORT_OFFSET
                 )

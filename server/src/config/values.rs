@@ -61,7 +61,7 @@ impl Values {
             && old.port != 0
             && let Some(name) = RELATIVE_PORTS.into_iter().find(is_relative)
         {
-            return Err(format!("{name} is set as a distance from port, so port cannot be 0"));
+            return Err(format!("{name} is set as a distance from port (+N), so port cannot be 0"));
         }
         if new.cluster_enabled && new.any_port() != old.any_port() {
             self.set("cluster-port", &old.bus_port()?.to_string())?;
@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(refusal("unixsocket /s"), "not supported: clients connect by TCP; remove the line");
         assert_eq!(
             refusal("rename-command FLUSHALL x"),
-            "not supported: commands keep their names; remove the line"
+            "not supported: commands cannot be renamed; use ACL rules to restrict them; remove the line"
         );
     }
 

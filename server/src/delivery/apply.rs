@@ -65,7 +65,7 @@ fn change_slot(
         && has_changes
         && let Err(error) = node.store.log().write_up_to(lsn)
     {
-        tracing::warn!(%error, "could not write the log: popped elements were put back or settled in memory, but these changes are not in the log file yet");
+        tracing::warn!(%error, "could not write the log: popped elements were returned to their lists or marked as delivered in memory, but these changes are not in the log file yet");
     }
 }
 

@@ -118,7 +118,7 @@ fn sort_pending(
         if matches!(owner(slot), None | Some(Owner::Me(_))) {
             own.entry(slot).or_default().pops.push(pop);
         } else {
-            tracing::warn!(%slot, "an unsent pop cannot be undone, because another node is master now: the popped elements may be lost. Set at-least-once-keys to prevent such losses");
+            tracing::warn!(%slot, "a pop whose reply never reached its client cannot be undone, because another node is master now: the popped elements may be lost. Set at-least-once-keys to prevent such losses");
         }
     }
     for (fate, ticket) in notices {

@@ -85,7 +85,7 @@ async fn send_to(node: Arc<Node>, master: NodeId, mut batches: UnboundedReceiver
             }
             Err(error) => {
                 if !std::mem::replace(&mut is_failing, true) {
-                    tracing::info!(%master, %error, "could not send the receipts for popped elements to their master; retrying");
+                    tracing::info!(%master, %error, "could not tell the master of the lists whether clients have received their popped elements; retrying");
                 }
                 platform::sleep_ms(RETRY_MS).await;
                 give_back(&node, batch);
@@ -116,7 +116,10 @@ async fn send(
     let mut connection = match kept {
         Some(connection) => connection,
         None => {
-            node.replication().ok_or("this node has no bus")?.dial_server(master, FrameKind::Clients).await?
+            node.replication()
+                .ok_or("this node has no cluster bus, so it cannot reach other nodes")?
+                .dial_server(master, FrameKind::Clients)
+                .await?
         }
     };
     let mut frame = Vec::new();

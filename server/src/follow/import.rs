@@ -70,9 +70,11 @@ fn check_run(state: &State, run: &[u8], may_be_broken: bool) -> CommandResult {
         b"cancelled" => Err(CommandError::text("ERR The import was cancelled")),
         _ if !is_closed(state) => Err(CommandError::text("ERR This node is not the target of an import")),
         _ if field(state, "run") != run => {
-            Err(CommandError::text("ERR Another holdfast import has taken over"))
+            Err(CommandError::text("ERR Another holdfast import has taken over the import into this node"))
         }
-        b"broken" if !may_be_broken => Err(CommandError::text("STALE A batch was applied in part")),
+        b"broken" if !may_be_broken => Err(CommandError::text(
+            "STALE A batch was applied in part, so the imported data are inconsistent",
+        )),
         _ => Ok(()),
     }
 }
@@ -168,7 +170,10 @@ fn change_phase(
             )));
         }
         (b"begin", _) if data.is_import_target() => {
-            return Err(CommandError::text("ERR This node is a standby, or fenced"));
+            return Err(CommandError::text(
+                "ERR This node is a standby, or fenced (another cluster has replaced its cluster), so it \
+                 cannot be the target of an import",
+            ));
         }
         (b"begin", [run, source]) => {
             check_may_begin(node, data)?;
@@ -425,7 +430,10 @@ mod tests {
             ("HF.IMPORT APPLY one 0 b c 2 INCR n", "STALE"),
             ("HF.IMPORT APPLY one 0 a b 2 INCR n 1 SHUTDOWN", "ERR An import cannot run 'shutdown'"),
             ("HF.IMPORT BEGIN two there", "at 0 a"),
-            ("HF.IMPORT APPLY one 0 a b 2 INCR n", "ERR Another holdfast import has taken over"),
+            (
+                "HF.IMPORT APPLY one 0 a b 2 INCR n",
+                "ERR Another holdfast import has taken over the import into this node",
+            ),
             ("GET n", "1"),
             ("HF.IMPORT APPLY two 0 a b 2 INCR n 3 SADD n x", "ERR 'sadd' has failed for the key \"n\""),
             ("HF.IMPORT APPLY two 0 a b 2 INCR n", "STALE"),

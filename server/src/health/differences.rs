@@ -67,7 +67,8 @@ pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
         ));
     } else if own.passwords_differ {
         found.push((
-            "requirepass or a user in its files does not have the valid password".to_owned(),
+            "requirepass or a user in its files does not have the valid password (the one that is \
+             currently in effect)".to_owned(),
             "compare the members' files, correct the wrong ones, and restart. A line `user default` overrides requirepass: keep only one of the two. If the files are right, send ACL SETUSER NAME resetpass >PASSWORD to one member (docs/operations/secret.md)".to_owned(),
         ));
     } else if master.map(|stats| &stats.safety.permissions).is_some_and(|permissions| {
@@ -115,7 +116,10 @@ pub fn related(nodes: &[Node]) -> Vec<Problem> {
         let choose = "stop the nodes of the cluster that applications must not use. After a recovery drill, that is the recovered copy";
         let (what, remedy) = match kind {
             "successor" => (
-                format!("this cluster is SUPERSEDED and takes no writes, because it was recovered at {at}"),
+                format!(
+                    "this cluster is SUPERSEDED and takes no writes, because it was recovered at {at}, and \
+                     the recovered cluster has replaced it"
+                ),
                 "stop this cluster's nodes. To keep this cluster instead, stop the other cluster, then run holdfast cluster unfence",
             ),
             "fenced" => (
@@ -131,7 +135,13 @@ pub fn related(nodes: &[Node]) -> Vec<Problem> {
             "recovered" => {
                 (format!("{both}: a cluster that was recovered from this cluster is running at {at}"), choose)
             }
-            _ => (format!("{both}: the history has forked, and the other side runs at {at}"), choose),
+            _ => (
+                format!(
+                    "{both}: the history has forked into two separate clusters, and the \
+                     other side runs at {at}"
+                ),
+                choose,
+            ),
         };
         let remedy = vec![remedy.to_owned(), "docs/operations/runbook/two-clusters.md".to_owned()];
         Problem { node: None, what, remedy }

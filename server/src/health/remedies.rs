@@ -64,7 +64,7 @@ pub(super) fn for_state(node: &Node, nodes: &[Node]) -> Option<(String, String)>
             return standby::closed(node);
         }
         NodeState::TakesNoWrites(WriteStop::Log(ReportedCause::Known(Cause::FilesDeleted))) => {
-            "DO NOT STOP IT before another member or holdfast backup has its data (docs/operations/runbook/files-deleted.md)"
+            "DO NOT STOP IT before another member or holdfast backup has its data: the node's files were deleted (docs/operations/runbook/files-deleted.md)"
         }
         NodeState::TakesNoWrites(WriteStop::Log(_) | WriteStop::UnknownRole(_)) => {
             "free space on its disk, or replace the disk"

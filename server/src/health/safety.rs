@@ -102,7 +102,7 @@ fn of_replica_set(nodes: &[Node]) -> Vec<Problem> {
     let idle = with_data().filter(|node| node.is_alive && node.master.is_none() && node.slots.is_empty());
     let of_idle = idle.map(|node| Problem {
         node: Some(node.address.clone()),
-        what: "it is a member, but holds no copy and is not a witness".to_owned(),
+        what: "it is a member, but holds no copy and is not a witness (a member that only votes)".to_owned(),
         remedy: add(&node.address),
     });
     let lack = match (nodes.len(), with_data().count()) {
@@ -120,7 +120,8 @@ type Found = Option<(String, String)>;
 
 fn fork(node: &Node) -> Found {
     let note = node.stats.as_ref().map(|stats| &stats.fork_note).filter(|note| !note.is_empty())?;
-    let what = "the cluster's history has forked: acknowledged writes may be only in this node's quarantine";
+    let what = "the cluster's history has forked: acknowledged writes may be only in this node's \
+        quarantine, and missing from the live data";
     let remedy = format!("read the quarantine (docs/operations/runbook/fork.md), then delete {note}");
     Some((what.to_owned(), remedy))
 }
@@ -291,7 +292,10 @@ fn archive(node: &Node, nodes: &[Node]) -> Found {
         "starting" => "it has not checked the archive yet".to_owned(),
         "damaged" => format!("the present point in time may not be restorable from the archive{why}"),
         "forked" => {
-            format!("the archive has two branches of its shard, so a restore asks which branch to use{why}")
+            format!(
+                "the archive has two branches of its shard (histories that have diverged), so a restore \
+                 asks which branch to use{why}"
+            )
         }
         "unshared" => {
             format!("the archive that this node sees is incomplete, so nothing can be restored from it{why}")

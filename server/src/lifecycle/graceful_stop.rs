@@ -41,10 +41,14 @@ pub async fn hand_over(node: &Node) {
             tracing::info!(took_ms, "this master has handed over its role before stopping");
             redirect_clients(node, redirected).await;
         }
-        Some(Err(why)) => tracing::warn!(why, "this master stops without handing over"),
+        Some(Err(why)) => tracing::warn!(why, "this master stops without handing over its role to a replica"),
         None => {
             let why = refusal.unwrap_or_else(|| "the handover took too long".into());
-            tracing::warn!(waited_ms = longest_ms, why, "this master stops without handing over")
+            tracing::warn!(
+                waited_ms = longest_ms,
+                why,
+                "this master stops without handing over its role to a replica"
+            )
         }
     }
 }
@@ -141,7 +145,10 @@ pub async fn leave_in_sync_set(node: &Node) {
         }
         platform::sleep_ms(CHECK_PERIOD_MS).await;
     };
-    tracing::info!(why, "stopping while still in the in-sync set: the master will remove this node");
+    tracing::info!(
+        why,
+        "stopping while still in the in-sync set: the master will remove this node from the set"
+    );
 }
 
 /// Whether the nodes needed to take this replica out of the in-sync set are running: its master, and a
@@ -159,7 +166,10 @@ fn can_be_dropped(view: &View) -> bool {
 pub async fn pass_vote_on(node: &Node) {
     let Some(cluster) = &node.cluster else { return };
     if !matches!(platform::within_ms(LEAVE_SET_MS_MAX, cluster.pass_vote_on()).await, Some(Ok(()))) {
-        tracing::info!("this node's vote has not moved yet; the other members will move it");
+        tracing::info!(
+            "this node's vote has not moved yet to another node; the remaining members will choose a new \
+             voter after this node has stopped"
+        );
     }
 }
 

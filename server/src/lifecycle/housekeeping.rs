@@ -265,7 +265,8 @@ pub async fn scrub(node: Arc<Node>) {
                     next_pass.1 = platform::monotonic_ms() + scrub_rest_ms(&node.store.scrub_stats(), rate);
                 }
             }
-            Err(error) => tracing::error!(%error, "a step of the scrub failed; the scrub continues"),
+            Err(error) => tracing::error!(%error, "a step of the scrub failed; the scrub continues to \
+                verify the files on disk"),
         }
     }
 }

@@ -247,7 +247,7 @@ fn refusal_text(config: &Config, error: &StoreError) -> String {
         // This error has its own advice, which offers fewer options than for other damage.
         _ if matches!(error, StoreError::Manifest(ManifestError::Rebuild { .. })) => error.to_string(),
         Some(Damage::Log) => format!(
-            "{error}. The node does not start with this damage. `holdfast salvage {}` says what would be lost without these bytes, and lets the node continue with the remaining data. If another member of the shard is in sync, that member still holds the affected data",
+            "{error}. The node does not start with this damage. `holdfast salvage {}` says what would be lost if the damaged bytes were discarded, and lets the node continue with the remaining data. If another member of the shard is in sync, that member still holds the affected data",
             root.display()
         ),
         Some(Damage::SlotSnapshots) => format!(

@@ -145,7 +145,7 @@ impl Finding {
             Self::Hung(who) => {
                 tracing::error!(
                     who,
-                    "a thread of this node hangs: in a cluster an in-sync replica takes over, and systemd is not told that the node is alive"
+                    "a thread of this node hangs: in a cluster an in-sync replica takes over, and this node stops notifying systemd's watchdog"
                 );
             }
         }

@@ -144,7 +144,7 @@ fn check_released(
     let address = holder.record.address.shown();
     let text = match holder.replica_of {
         None => format!(
-            "ERR Slot {slot} is served by {address}. Send the command to that node: if this node removed the slot, its keys would be out of reach"
+            "ERR Slot {slot} is served by {address}. Send the command to that node: if this node removed the slot, the slot's keys would be out of reach for clients"
         ),
         Some(_) => format!(
             "ERR The keys of slot {slot} are on {address}, which is about to become master of their shard. If this node removed the slot, the keys would be out of reach. If that node does not become master soon, see cluster_down_reason in its CLUSTER INFO"

@@ -110,7 +110,10 @@ pub fn migration(
                     return Err(CommandError::text("ERR this node is already the owner of the slot range"));
                 }
                 _ => {
-                    return Err(CommandError::text("ERR slots belong to different source nodes, or to none"));
+                    return Err(CommandError::text(
+                        "ERR slots belong to different source nodes, or to none: all requested slots must \
+                         be served by the same node",
+                    ));
                 }
             }
             let name = new_migration_name();

@@ -172,7 +172,7 @@ pub fn command(
     let margin = maxmemory.unwrap_or(usize::MAX).saturating_add(MARGIN_BYTES);
     if payloads.len() > 1 && bytes > margin {
         return Err(CommandError::Text(
-            "OOM these keys are too large together: migrate fewer at once".into(),
+            "OOM these keys are too large together for one MIGRATE: migrate fewer at once".into(),
         ));
     }
     let others = node.migration.sending_bytes.fetch_add(bytes, Ordering::Relaxed);

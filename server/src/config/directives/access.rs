@@ -31,7 +31,8 @@ directives! {
     /// Whether a new user may use all channels, or none.
     acl_pubsub_default: String =
         row("acl-pubsub-default", ValueKind::OneOf(&["allchannels", "resetchannels"]), "resetchannels"),
-    row("rename-command", ValueKind::Words, "").unsupported("commands keep their names"),
+    row("rename-command", ValueKind::Words, "").unsupported("commands cannot be renamed; use ACL rules to \
+        restrict them"),
     /// Who may use DEBUG.
     enable_debug_command: AllowedFrom =
         row("enable-debug-command", ValueKind::OneOf(AllowedFrom::NAMES), "no").fixed(),

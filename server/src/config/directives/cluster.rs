@@ -118,8 +118,9 @@ directives! {
     /// Whether masters are spread evenly over the machines again after failovers.
     cluster_rebalance_masters: bool = flag("cluster-rebalance-masters", "yes")
         .note("Only in holdfast. Once the cluster has been healthy and in sync for three node timeouts, \
-            masters are handed over until no machine (`cluster-zone`) has two more masters than another \
-            machine that could take over. The setting on the leader of the metadata group applies."),
+            masters hand their role over to replicas, until no machine (`cluster-zone`) runs two masters \
+            more than another machine that has a suitable replica. The setting on the leader of the \
+            metadata group applies."),
     /// Whether slots move by themselves from masters with too many to masters with few.
     cluster_rebalance_slots: bool = flag("cluster-rebalance-slots", "no")
         .note("Only in holdfast. When a master has more than 10 % above the mean number of slots, it gives \
@@ -144,7 +145,8 @@ directives! {
     row("cluster-config-save-behavior", ValueKind::OneOf(&["sync", "best-effort"]), "sync")
         .not_needed("the cluster's state is stored in the data directory"),
     integer("cluster-blacklist-ttl", 0, i64::MAX, "60")
-        .not_needed("the metadata group forgets a node for all members at once"),
+        .not_needed("CLUSTER FORGET removes a node from all members at once, so no temporary ban list is \
+            needed"),
     count("cluster-manual-failover-timeout", "5000").not_needed("CLUSTER FAILOVER times out after 5 s"),
     integer("cluster-compatibility-sample-ratio", 0, 100, "0").not_needed("commands are not sampled"),
     memory("cluster-slot-migration-handoff-max-lag-bytes", "1048576").not_needed(OWN_MIGRATION),
@@ -178,8 +180,8 @@ directives! {
     /// replicas continues without any replica.
     last_replica_wait: u64 = count("last-replica-wait", "10000")
         .note("Only in holdfast. An in-sync replica is allowed `replica-lag-max` instead if that is longer. \
-            The master continues alone only if all replicas [are at \
-            fault](guarantees.md#when-a-write-is-on-one-machine-only), unless the value is 0."),
+            Unless the value is 0, the master continues without any replica only if all replicas [are at \
+            fault](guarantees.md#when-a-write-is-on-one-machine-only)."),
     /// The minimum number of replicas. With fewer replicas, writes are refused.
     min_replicas_to_write: usize = count("min-replicas-to-write", "0").alias("min-slaves-to-write")
         .note("With `write-ack in-sync` in a cluster, only replicas in the in-sync set count, and a write is \

@@ -10,7 +10,7 @@ const LOG_INSTEAD: &str = "the write-ahead log and checkpoints take the place of
 const OWN_LAYOUT: &str = "holdfast chooses its memory layouts itself";
 const NO_LAZY: &str =
     "very large collections are always freed by a background thread, and all other values immediately";
-const ARRAYS: &str = "there are no arrays";
+const ARRAYS: &str = "holdfast does not support the array data type";
 
 directives! {
     // Data on disk.
@@ -40,8 +40,9 @@ directives! {
     /// check.
     scrub_rate: u64 = memory("scrub-rate", "10485760")
         .note("Only in holdfast. Sealed log segments and slot snapshots are read back and verified in the \
-            background at this many bytes per second. 0 disables the scrub. Passes begin no more often than \
-            if each had 10 GB to read, but changing the rate also begins a pass. Damaged slot snapshots are \
+            background at this many bytes per second. 0 disables the scrub. The time from the start of one \
+            pass to the start of the next is at least the time needed to read 10 GB at this rate. Changing \
+            the rate also begins a pass. Damaged slot snapshots are \
             rewritten from memory. A damaged part of the log is repaired with a verified copy of the same \
             bytes from another member of the shard. See INFO persistence."),
     /// The URL of the archive. An empty value disables the archive.
@@ -71,7 +72,7 @@ directives! {
         .note("Only in holdfast. It is the maximum amount of log that a node keeps for a \
             [standby](../operations/standby.md) that is lagging. A percentage refers to the node's disk. The \
             node discards this log before it would have to slow writers down."),
-    flag("appendonly", "no").not_needed("everything is logged, always"),
+    flag("appendonly", "no").not_needed("every write always goes to the write-ahead log"),
     text("appendfilename", "appendonly.aof").fixed().not_needed(LOG_INSTEAD),
     text("appenddirname", "appendonlydir").fixed().not_needed(LOG_INSTEAD),
     flag("no-appendfsync-on-rewrite", "no").not_needed(LOG_INSTEAD),

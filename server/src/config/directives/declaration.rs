@@ -7,7 +7,7 @@ use crate::config::value_kind::ValueKind;
 /// ```text
 /// /// Seconds that a stopping master waits for its handover.
 /// shutdown_timeout: u64 = count("shutdown-timeout", "10").note("In Redis, it limits another wait."),
-/// flag("dynamic-hz", "yes").not_needed("background work adapts itself"),
+/// flag("dynamic-hz", "yes").not_needed("background work adapts to the load automatically"),
 /// ```
 ///
 /// A directive that holdfast uses begins with its field in `Config`. The field's doc comment is also the

@@ -75,7 +75,8 @@ directives! {
         .note("If this is empty and `bind` contains a single address, a cluster node uses that address. \
             While the machine lacks the address, the node cannot reach other nodes; Redis lets the system \
             choose another address in that case."),
-    integer("socket-mark-id", 0, u32::MAX as i64, "0").unsupported("connections are not marked"),
+    integer("socket-mark-id", 0, u32::MAX as i64, "0").unsupported("holdfast does not set a firewall mark \
+        (SO_MARK) on its connections"),
     /// The port for TLS clients. 0 disables the port.
     tls_port: u16 = row("tls-port", ValueKind::PortOrDistance, "0").protected()
         .note("`+100` means 100 above `port`, so that several nodes can read the same file. Redis accepts \

@@ -8,7 +8,7 @@ use crate::config::value_kind::ValueKind;
 
 const SYSTEMD: &str = "systemd supervises the process, and is notified when NOTIFY_SOCKET is set";
 const THREADS: &str = "set the CPU affinity with systemd (CPUAffinity=) or taskset";
-const PREFETCH: &str = "the keys of up to 16 requests are prefetched";
+const PREFETCH: &str = "holdfast always prefetches the keys of up to 16 requests";
 
 directives! {
     flag("daemonize", "no").fixed()
@@ -28,7 +28,7 @@ directives! {
     row("log-timestamp-format", ValueKind::OneOf(&["legacy", "iso8601", "milliseconds"]), "legacy")
         .not_needed("the log always uses the same timestamp format"),
     flag("hide-user-data-from-log", "no")
-        .not_needed("the log has no keys and no values, unless a script writes them with redis.log"),
+        .not_needed("the log never contains keys or values, unless a script writes them with redis.log"),
     flag("syslog-enabled", "no")
         .unsupported("holdfast logs to standard output, which systemd's journal collects, or to a logfile"),
     text("syslog-ident", "redis").fixed().not_needed("there is no syslog output"),
@@ -76,7 +76,7 @@ directives! {
     /// Rounds of background work per second.
     hz: u64 = integer("hz", 0, i32::MAX as i64, "10")
         .note("INFO shows the value, but background work runs on its own schedule."),
-    flag("dynamic-hz", "yes").not_needed("background work adapts itself"),
+    flag("dynamic-hz", "yes").not_needed("background work adapts to the load automatically"),
     /// Seconds that a stopping master waits for its handover.
     shutdown_timeout: u64 = count("shutdown-timeout", "10")
         .note("It limits how long a stopping master waits for a replica to take over. In Redis, it limits \

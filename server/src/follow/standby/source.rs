@@ -333,7 +333,9 @@ pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
         let Some(next) = platform::within_ms(WAIT_MS, made.lock().await.recv()).await else {
             return Ok(Copied::default());
         };
-        let copied = next.ok_or(CommandError::text("ERR The copy has ended, or the log has failed"))?;
+        let copied = next.ok_or(CommandError::text(
+            "ERR The copy has ended, or the log has failed: this node has no more data to send for this copy",
+        ))?;
         let end = node.store.log().end().lsn;
         node.store.log().submit(end).map_err(|error| CommandError::misconf(&error))?;
         while safe_lsn(&*node) < end {
@@ -350,7 +352,9 @@ pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
 /// with the path of the quarantine, which is empty if there are no such writes.
 pub fn keep(node: &Arc<Node>, session: &Session, positions: Vec<Position>) -> CommandResult<Next> {
     if !node.store.slots().is_import_target() {
-        return Err(CommandError::text("ERR This node takes writes"));
+        return Err(CommandError::text(
+            "ERR This node takes writes, so it cannot quarantine the writes that the other cluster lacks",
+        ));
     }
     scripting::functions::refresh(node);
     let known = node.lua.libraries.now();

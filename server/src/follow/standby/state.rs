@@ -53,7 +53,10 @@ pub fn slots_as_master(node: &Node) -> CommandResult<SlotList> {
 /// neither a source nor a standby.
 fn check_not_replaced(node: &Node) -> CommandResult {
     let refusal = |at| {
-        Err(CommandError::text(format!("TRYAGAIN This cluster is fenced, because it was recovered at {at}")))
+        Err(CommandError::text(format!(
+            "TRYAGAIN This cluster is fenced, because it was recovered at {at}, and the recovered \
+             cluster has replaced it"
+        )))
     };
     node.relatives.superseded_by().map_or(Ok(()), refusal)
 }

@@ -179,7 +179,7 @@ pub fn change(
     node.keep_log_for_standbys();
     node.save_standby_role();
     if was != is {
-        tracing::warn!(from = ?was, to = ?is, peer = to.peer_name, "this shard's role in its pair of clusters has changed");
+        tracing::warn!(from = ?was, to = ?is, peer = to.peer_name, "this shard's role in its pair of clusters has changed (the pair consists of a source cluster and its standby)");
     }
     if Transition::between(was, is) == Transition::Closing {
         // Clients that are waiting would wait here forever. The other clients get READONLY when they write.
@@ -279,7 +279,10 @@ pub fn attach(node: &Node, session: &Session, context: &mut DataContext<'_, '_>)
         let slots = slots_as_master(node)?;
         let slot_states = steps::slot_states(data).map_err(CommandError::err)?;
         if is_attached(node) {
-            return Err(CommandError::text("BUSY Another holdfast standby follow is attached"));
+            return Err(CommandError::text(
+                "BUSY Another holdfast standby follow is attached to this node: only one such \
+                 process may run at a time",
+            ));
         }
         let client = session.info.id;
         let heard_ms = platform::monotonic_ms();
@@ -306,8 +309,9 @@ fn as_next_batch<T>(
             (attached.client, attached.reply_period, attached.next_batch)
                 == (session.info.id, data.reply_period(), number)
         });
-        let due =
-            due.ok_or(CommandError::text("STALE This connection is not attached, or a batch is missing"))?;
+        let due = due.ok_or(CommandError::text(
+            "STALE This connection is not attached, or a batch is missing: attach to this standby again",
+        ))?;
         let done = work(data)?;
         *node.standby.attached.lock() =
             Some(Attached { next_batch: number + 1, heard_ms: platform::monotonic_ms(), ..due });

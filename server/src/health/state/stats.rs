@@ -19,7 +19,8 @@ pub fn stats(own: &Fields) -> NodeStats {
     let setting =
         |(name, value): (&String, &String)| Some((name.strip_prefix("setting_")?.to_owned(), value.clone()));
     let problem = |(_, text): (_, &String)| {
-        let (what, remedy) = text.rsplit_once(BEFORE_REMEDY).unwrap_or((text, "its log says more"));
+        let (what, remedy) =
+            text.rsplit_once(BEFORE_REMEDY).unwrap_or((text, "see the node's log for details"));
         (what.to_owned(), remedy.to_owned())
     };
     NodeStats {
