@@ -25,7 +25,7 @@ pub mod client;
 pub mod node;
 /// Clients that wait in a blocking command, such as BLPOP.
 mod blocking;
-/// Puts back popped elements that their client has not got.
+/// Returns popped elements to their lists if their client has not received them.
 mod delivery;
 /// Handlers of the commands about the node, the cluster and connections.
 mod admin;

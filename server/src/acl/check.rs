@@ -30,17 +30,18 @@ pub struct Subject<'c> {
 /// reported, because its selector came closest to allowing the command.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Denial {
-    /// The database with this number; `None`: all of them.
+    /// The user may not access the database with this number. `None` means that the command needs access to
+    /// all databases.
     Database(Option<i64>),
-    /// The command with this name.
+    /// The user may not run the command with this name.
     Command(&'static str),
-    /// This ACL rule, which a command needs because it reaches beyond its key arguments.
+    /// The user lacks this ACL rule, which the command needs because it accesses more than its key arguments.
     Rule(&'static str),
-    /// The key among the arguments at this index.
+    /// The user may not access the key at this index of the arguments.
     Key(usize),
-    /// Permission to read all keys, which this option of SORT needs.
+    /// The user may not read all keys, which this option of SORT requires.
     SortOption(&'static str),
-    /// The channel among the arguments at this index.
+    /// The user may not access the channel at this index of the arguments.
     Channel(usize),
 }
 
@@ -80,7 +81,8 @@ impl User {
         self.selectors.iter().any(|selector| selector.allows_command(subject.id, subject.spec, None))
     }
 
-    /// Whether one selector allows the command, and reading every key with this prefix, or also writing it.
+    /// Whether a single selector allows both the command and reading every key with this prefix. If `writes`
+    /// is set, the selector must also allow writing these keys.
     pub fn allows_prefix(&self, subject: &Subject<'_>, prefix: &str, writes: bool) -> bool {
         let allows = |selector: &Selector| {
             selector.allows_prefix(prefix, Access { reads: true, writes }) && check(selector, subject).is_ok()
@@ -117,7 +119,7 @@ fn check(selector: &Selector, subject: &Subject<'_>) -> Result<(), Denial> {
         return Err(Denial::Command(spec.name));
     }
     match spec.key_specs {
-        // Nearly all requests.
+        // This arm is the fast path, which nearly all requests take.
         [key]
             if spec.has(Flag::OneKey)
                 && key.is_key()
@@ -168,7 +170,8 @@ fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Deni
         CommandId::Sort | CommandId::SortRo if !selector.has_all_keys(Access::READ) => {
             return check_sort(args);
         }
-        // HF.ZPARTITION ALIAS attaches its key to the set that it names.
+        // HF.ZPARTITION ALIAS attaches its key to the partitioned sorted set that is named after ALIAS, so
+        // the user needs permission for that name, too.
         CommandId::HfZpartition
             if args.get(3).is_some_and(|name| !selector.allows_key(name, Access::BOTH)) =>
         {
@@ -181,7 +184,8 @@ fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Deni
     channels.into_iter().find(is_refused).map_or(Ok(()), |index| Err(Denial::Channel(index)))
 }
 
-/// Whether the selector allows what this rule of a [`Reach`] allows: all keys, or `+command|subcommand`.
+/// Whether the selector grants `rule`, which is one of the rules that a [`Reach`] requires: either access to
+/// all keys, or `+command|subcommand`.
 fn has_rule(selector: &Selector, rule: &str) -> bool {
     match rule {
         READ_KEYS => selector.has_all_keys(Access::READ),
@@ -238,7 +242,7 @@ fn check_databases(selector: &Selector, subject: &Subject<'_>) -> Result<(), Den
         .map_or(Ok(()), |number| Err(Denial::Database(Some(number))))
 }
 
-/// Whether a command reads or changes keys, or tells their names.
+/// Whether a command reads or changes keys, or reveals the names of keys.
 pub fn uses_data(spec: &CommandSpec) -> bool {
     [Category::Keyspace, Category::Read, Category::Write].into_iter().any(|category| spec.is_in(category))
         && !spec.name.starts_with("function|")

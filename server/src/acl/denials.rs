@@ -24,7 +24,7 @@ pub struct Refused {
     pub user: Vec<u8>,
 }
 
-/// The part of a name that is kept.
+/// Truncates a key, channel or user name to the length that ACL LOG stores.
 pub fn cut(text: &[u8]) -> Vec<u8> {
     text[..text.len().min(TEXT_BYTES_MAX)].to_vec()
 }

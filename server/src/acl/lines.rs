@@ -18,7 +18,7 @@ use crate::platform;
 /// The key under which a node without a cluster stores its users. No library of functions can have this name.
 pub const STORED_KEY: &[u8] = b"#users";
 
-/// A line for each user.
+/// Formats the users as text, with one `user NAME RULE …` line for each user.
 pub fn text_of(rules: &UserRules) -> String {
     rules.iter().map(|(name, rules)| format!("user {name} {rules}\n")).collect::<Vec<_>>().concat()
 }

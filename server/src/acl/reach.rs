@@ -10,11 +10,11 @@ use holdfast_protocol::command_table::CommandSpec;
 use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::resp::Arguments;
 
-/// The rules that allow reading all keys, and reading and changing them.
+/// `READ_KEYS` is the ACL rule that allows reading all keys. `ALL_KEYS` also allows changing them.
 pub(super) const READ_KEYS: &str = "%R~*";
 pub(super) const ALL_KEYS: &str = "~*";
-/// The log and the slots' snapshots also hold the functions, and the users with the hashes of their
-/// passwords.
+/// The ACL rules that a user needs to copy the log or the slot snapshots. Besides the keys, these files
+/// contain the functions, and the users with their password hashes.
 const COPY: &[&str] = &[READ_KEYS, "+function|dump", "+acl|list"];
 
 /// When a command is written to the audit log. The number says how many of the command's words are logged;
@@ -25,7 +25,7 @@ pub enum Audit {
     No,
     /// The command is logged each time, with its outcome.
     Each(usize),
-    /// The command is sent continuously, so only its first success on each connection is logged.
+    /// Tools send this command over and over, so only its first success on each connection is logged.
     Stream(usize),
 }
 
@@ -34,7 +34,7 @@ pub enum Audit {
 pub struct Reach {
     /// The ACL rules that the command's user must have.
     pub(super) needs: &'static [&'static str],
-    /// When it is logged.
+    /// When the command is written to the audit log.
     pub audit: Audit,
 }
 
@@ -61,7 +61,7 @@ fn listed(name: &str, args: Arguments<'_>) -> Option<Reach> {
         // `check.rs` checks the command within HF.FENCED, and the name after HF.ZPARTITION's ALIAS.
         "hf.lock" | "hf.extend" | "hf.unlock" | "hf.fenced" | "hf.inflight" | "hf.zpartition" => (&[], No),
         "hf.restore" => (&[], No),
-        // HF.PART refuses all clients.
+        // HF.PART is only for use between nodes and rejects every client, so it needs no ACL rule.
         _ if name.starts_with("hf.part|") || name.ends_with("|help") => (&[], No),
         "hf.zparts|find" | "hf.zparts|list" | "hf.zparts|read" => (&[READ_KEYS], No),
         // HF.ZRESTORE can attach its key to any partitioned sorted set, and then replace the members.
@@ -77,7 +77,7 @@ fn listed(name: &str, args: Arguments<'_>) -> Option<Reach> {
         "hf.config|set" | "hf.config|unset" => (&["+config|set"], Each(usize::MAX)),
         "hf.unfence" | "hf.finishupgrade" => (&[ALL_KEYS], Each(1)),
 
-        // The import's notes may name keys.
+        // The state of an import may contain key names, so reading it requires permission to read all keys.
         "hf.import|state" => (&[READ_KEYS], No),
         "hf.import|begin" | "hf.import|end" => (&[ALL_KEYS], Each(4)),
         "hf.import|restart" | "hf.import|cancel" => (&[ALL_KEYS, "+function|flush"], Each(3)),
@@ -92,7 +92,8 @@ fn listed(name: &str, args: Arguments<'_>) -> Option<Reach> {
         "hf.standby|read" | "hf.standby|copy" => (COPY, Stream(2)),
         "hf.standby|keep" => (&[READ_KEYS], Each(3)),
         "hf.standby|attach" | "hf.standby|apply" => (&[ALL_KEYS], Stream(2)),
-        // The service sends the functions again after each note in the source's system database.
+        // The standby service sends the functions again whenever the source's system database changes, so
+        // only the first call on a connection is audited.
         "hf.standby|functions" => (&[ALL_KEYS, "+function|restore"], Stream(2)),
         // Only a standby accepts these commands, and it accepts only the settings that concern applications.
         "hf.standby|scripts" | "hf.standby|settings" if has(2, "REPLACE") => {

@@ -41,11 +41,12 @@ struct KeyPattern {
     /// The pattern is a prefix followed by a star, as nearly all patterns are. Such a pattern is much faster
     /// to match.
     is_prefix: bool,
-    /// Every key that matches has these bits in its [`head`], under this mask.
+    /// A quick filter for keys: for every key that matches the pattern, the key's first eight bytes
+    /// ([`head`]) equal this value once the mask is applied.
     head: u64,
     mask: u64,
-    /// Comparing the head is enough to decide a match. A key that is too short cannot match by its zero
-    /// padding, because no pattern contains a zero byte.
+    /// Whether comparing the first eight bytes of a key is enough to decide a match. A shorter key is padded
+    /// with zeros, and the padding cannot cause a false match, because no pattern contains a zero byte.
     is_all_head: bool,
 }
 
@@ -77,7 +78,7 @@ pub struct Selector {
     command_rules: Vec<String>,
     keys: Vec<KeyPattern>,
     channels: Vec<String>,
-    /// The allowed databases; `None`: all.
+    /// The allowed databases. `None` means that all databases are allowed.
     databases: Option<BTreeSet<i64>>,
 }
 
@@ -242,7 +243,8 @@ impl Selector {
         Some(if numbers.is_empty() { "resetdbs".to_owned() } else { format!("db={}", numbers.join(",")) })
     }
 
-    /// Rules that give these permissions, whatever `acl-pubsub-default` is.
+    /// Returns ACL rules that reproduce this selector's permissions, regardless of the value of
+    /// `acl-pubsub-default`.
     pub(super) fn text(&self) -> String {
         let reset = if self.has_all_channels() { "" } else { "resetchannels" };
         let databases = self.databases_text().unwrap_or_default();
@@ -287,7 +289,8 @@ impl Selector {
     #[inline(always)]
     pub(super) fn allows_key(&self, key: &[u8], wanted: Access) -> bool {
         let head = head(key);
-        // With `any` the compiler does not inline the closure, which takes a third more instructions.
+        // This is a loop and not `Iterator::any`, because the compiler does not inline the closure of `any`,
+        // which costs a third more instructions.
         for pattern in &self.keys {
             if head & pattern.mask == pattern.head
                 && pattern.access.covers(wanted)

@@ -38,10 +38,11 @@ struct Entry {
 pub struct UserTable {
     /// Starts at 1 and grows with each new table in this process.
     pub version: u64,
-    /// The table version in which the newest stored users or retired passwords arrived; 0: none are known.
+    /// The table version in which the newest stored users or retired passwords arrived. 0 means that this
+    /// node has received none yet.
     pub stored_since: u64,
     users: BTreeMap<String, Entry>,
-    /// The rules of all users, except of a `default` that is made from `requirepass`.
+    /// The ACL rules of all users. The user `default` is left out if it is derived from `requirepass`.
     pub rules: Arc<UserRules>,
 }
 
@@ -90,9 +91,11 @@ struct Sources {
     requirepass_previous: String,
     /// The record of valid and retired passwords, once it is known.
     passwords: Option<Arc<Passwords>>,
-    /// This is a lone node, which maintains the record in `passwords` itself.
+    /// Whether this is a lone node (one without a cluster), which has to keep the record of valid and retired
+    /// passwords in `passwords` up to date itself.
     is_alone: bool,
-    /// On a lone node: the rules that the stored user `default` is to get, because its file has changed.
+    /// On a lone node: the new rules that still have to be stored for the user `default`, because the node's
+    /// configuration file has changed.
     new_default: Option<String>,
     /// The passwords in this node's files that were valid while this process was a member. The node keeps
     /// accepting them when the other members retire them, so that an operator can update one node after
@@ -112,7 +115,8 @@ impl Sources {
         self.stored().is_some_and(|stored| stored.contains_key(DEFAULT))
     }
 
-    /// The rules of a user from the files, without retired passwords, and with a password if it needs one.
+    /// Returns the rules `text` of a user from this node's files, with all retired passwords removed. A user
+    /// that needs a password is never left open to logins without one.
     fn without_retired(&self, name: &str, text: String) -> String {
         let own = passwords_in(&text);
         let passwords = self.passwords.as_ref().filter(|_| !self.prefers_files);
@@ -155,7 +159,8 @@ impl Sources {
         line.contains(&own) && line.intersection(working).any(|password| *password != own)
     }
 
-    /// Brings a lone node's record up to date, by the rules of a cluster with one member.
+    /// Updates a lone node's record of valid and retired passwords. It applies the same rules as a cluster
+    /// with a single member would.
     fn update_record(&mut self) {
         let mut users =
             StoredUsers { passwords: self.passwords.take().unwrap_or_default(), ..Default::default() };
@@ -169,7 +174,8 @@ impl Sources {
             next.adopt_files(&self.own);
         }
         self.new_default = next.rules.get(DEFAULT).filter(|_| next.version != users.version).cloned();
-        // The record must not get ahead of the log.
+        // While new rules for `default` still wait to be written to the log, keep the old record of
+        // passwords, so that the record never describes a change that the log lacks.
         self.passwords = Some(if self.new_default.is_some() { users.passwords } else { next.passwords });
     }
 
@@ -182,8 +188,8 @@ impl Sources {
             && !is_retired(&self.requirepass_previous);
         let is_stored = |name: &str| self.has_stored_default() || name != DEFAULT && self.stored().is_some();
         let is_ignored = |(name, own): (&String, &_)| {
-            // One member's file may come from an old template, but that is not assumed for the files of all
-            // members.
+            // If only this member's file has the password, the file may come from an old template. If the
+            // files of all members have the password, assume that the operator wants it to work.
             let is_usual = all.reports.is_empty() && all.configured.get(name) == Some(own);
             let lacks = if is_stored(name) {
                 all.is_foreign(name, own)
@@ -213,9 +219,10 @@ pub struct Users {
     table: ArcSwap<UserTable>,
     version: AtomicU64,
     sources: Mutex<Sources>,
-    /// Notified by CONFIG SET requirepass, and on a lone node by any change.
+    /// Notified when CONFIG SET changes `requirepass`. On a lone node, every other change of the users
+    /// notifies it, too.
     pub password_changed: tokio::sync::Notify,
-    /// Held while a lone node stores its passwords.
+    /// A lone node holds this lock while it stores its record of passwords.
     pub storing: tokio::sync::Mutex<()>,
 }
 
@@ -266,7 +273,7 @@ impl Users {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Switches to these stored users.
+    /// Puts the given stored users into effect on this node.
     pub fn follow(&self, stored: &Arc<UserRules>) {
         self.follow_from(stored, false);
     }
@@ -300,13 +307,14 @@ impl Users {
         self.rebuild(&mut sources);
     }
 
-    /// Follows the users and the retired passwords of a registry. A node that has left its cluster keeps the
-    /// users, rather than letting everybody in.
+    /// Applies the users and the retired passwords from the cluster's registry. A node that has left its
+    /// cluster keeps the cluster's users, because it would otherwise let everybody in.
     pub fn follow_registry(&self, registry: &Registry) {
         let mut sources = self.sources.lock();
         if registry.is_founded() && sources.passwords.as_ref() != Some(&registry.users.passwords) {
             sources.passwords = Some(registry.users.passwords.clone());
-            // Logins from before this node had caught up are checked again.
+            // Raising this version makes the node check again all logins that it accepted before it had the
+            // cluster's current users.
             sources.stored_since = self.version() + 1;
             self.rebuild(&mut sources);
         }
@@ -320,7 +328,8 @@ impl Users {
     /// older than the start of this process.
     pub fn logins_to_report(&self, registry: &Registry) -> Option<Logins> {
         let sources = &mut *self.sources.lock();
-        // An empty node has a cluster of its own until it joins another one.
+        // A new, empty node is the only member of its own cluster until it joins another one, so a registry
+        // with one node does not count.
         if registry.nodes.len() > 1 && !sources.has_stored_default() {
             let valid = &registry.users.passwords.valid;
             let is_valid = |(name, own): &(String, _)| {
@@ -343,15 +352,15 @@ impl Users {
         self.rebuild(&mut sources);
     }
 
-    /// Uses this record of the passwords, without keeping it up to date.
+    /// Uses the given record of valid and retired passwords. This node does not update the record itself.
     pub fn follow_record(&self, record: Arc<Passwords>) {
         let mut sources = self.sources.lock();
         sources.passwords = Some(record);
         self.rebuild(&mut sources);
     }
 
-    /// The record of passwords to use when a member's directory becomes that of a lone node. If the files
-    /// have no password, that does not count as removing the password.
+    /// Returns the record of passwords to use when a cluster member's directory is turned into that of a lone
+    /// node. If the node's files contain no password, the existing password is not treated as removed.
     pub fn record_to_go_alone(&self) -> Arc<Passwords> {
         let sources = self.sources.lock();
         let mut record = Passwords::clone(&sources.passwords.clone().unwrap_or_default());
@@ -361,7 +370,8 @@ impl Users {
         Arc::new(record)
     }
 
-    /// What a lone node has to store: its record of passwords, and perhaps new rules for `default`.
+    /// Returns the data that a lone node has to store: its record of valid and retired passwords, and the new
+    /// rules for `default` if there are any.
     pub fn to_store(&self) -> Option<(Arc<Passwords>, Option<String>)> {
         let sources = self.sources.lock();
         Some((sources.passwords.clone().filter(|_| sources.is_alone)?, sources.new_default.clone()))
@@ -394,12 +404,13 @@ impl Users {
         }
     }
 
-    /// The record of the passwords, as far as this node knows it.
+    /// The record of valid and retired passwords, as far as this node knows it.
     pub fn record(&self) -> Arc<Passwords> {
         self.sources.lock().passwords.clone().unwrap_or_default()
     }
 
-    /// Whether a user was deleted, as far as the record of passwords goes back.
+    /// Whether the record of passwords shows that any user has been deleted. Deletions from before the record
+    /// began are not detected.
     pub fn has_deleted_users(&self) -> bool {
         let all = self.record();
         all.retired.iter().any(|(user, _)| !all.valid.contains_key(user))
@@ -425,10 +436,11 @@ impl Users {
         !sources.is_alone && sources.passwords.as_ref().is_some_and(|all| all.is_retired(DEFAULT, &rule))
     }
 
-    /// These users as the lines of a file.
+    /// Formats the users in `rules` as the lines of an ACL file or configuration file.
     ///
     /// # Errors
-    /// When this version cannot read one of them. The node would not start with that file.
+    /// When this version of holdfast cannot parse one of the users, because the node would not start with
+    /// such a file.
     pub fn lines_to_save(&self, mut rules: UserRules) -> Result<String, String> {
         if let Some(name) = self.table().unreadable().first() {
             return Err(format!(
@@ -463,7 +475,7 @@ impl Users {
     /// Switches to the users in the log, if it has any. During a full resync a replica keeps its previous
     /// users. The caller must not hold a slot.
     pub fn follow_log(&self, slots: &Slots) {
-        // Under the slot's lock, so that older users never replace newer ones.
+        // Apply the users while the slot is locked, so that older users never replace newer ones.
         slots.with(SlotId::default(), |slot| {
             if let Some(stored) = Self::in_log(slot.keyspace(DatabaseId::SYSTEM)) {
                 self.follow(&Arc::new(stored));
@@ -477,8 +489,8 @@ impl Users {
         Some(lines::rules_of(text.bytes(&mut itoa::Buffer::new())))
     }
 
-    /// The users that a change made on this node starts from: `stored`, unless there are none or the node
-    /// prefers its files.
+    /// Returns the users to which an ACL change made on this node is applied. These are the `stored` users,
+    /// unless none are stored or `users-from-file` is in effect.
     pub fn base_of_change(&self, stored: Option<&UserRules>) -> UserRules {
         let sources = self.sources.lock();
         match stored {
@@ -508,12 +520,12 @@ impl Users {
         }
     }
 
-    /// CONFIG SET requirepass.
+    /// Applies a password that was set with CONFIG SET requirepass to the user `default`.
     pub fn follow_password(&self, requirepass: &str) {
         let mut sources = self.sources.lock();
         requirepass.clone_into(&mut sources.requirepass);
-        // An operator has set this password explicitly, so it is accepted even if it was retired. A file
-        // cannot do that.
+        // An operator has set this password explicitly, so it is accepted even if it was retired earlier. A
+        // retired password in a file is not accepted again.
         let asked = passwords_in(&User::from_passwords(requirepass, "").text());
         if let Sources { is_alone: true, passwords: Some(all), .. } = &mut *sources {
             let all = Arc::make_mut(all);

@@ -15,7 +15,7 @@ pub const DEFAULT: &str = "default";
 const RULES_MAX: usize = 4096;
 const RULES_BYTES_MAX: usize = 128 << 10;
 
-/// The SHA-256 of a password, in hexadecimal digits. Only that is kept, as in Redis.
+/// Returns the SHA-256 hash of a password, in hexadecimal digits. As in Redis, only the hash is kept.
 pub fn hash_of(password: &[u8]) -> String {
     digest(&SHA256, password).as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
@@ -31,7 +31,7 @@ pub struct User {
     skips_sanitizing: bool,
     /// The hashes of its passwords.
     pub passwords: Vec<String>,
-    /// The selector without parentheses, then the others.
+    /// The user's selectors. The root selector, which is written without parentheses, comes first.
     pub selectors: Vec<Selector>,
     has_all_permissions: bool,
 }
@@ -84,7 +84,7 @@ impl User {
         }
     }
 
-    /// The user `default` as `requirepass` makes it: it has all permissions.
+    /// Builds the user `default` from `requirepass`. This user has all permissions.
     pub fn from_password(requirepass: &str) -> Self {
         Self::from_passwords(requirepass, "")
     }
@@ -101,7 +101,7 @@ impl User {
         Self::from_text(DEFAULT, &format!("on {login} ~* &* +@all")).expect("valid rules")
     }
 
-    /// The user that [`Self::text`] describes.
+    /// Parses a user from the rules that [`Self::text`] has produced.
     ///
     /// # Errors
     /// As [`Self::with`].
@@ -123,8 +123,9 @@ impl User {
         }
     }
 
-    /// Whether this argument of ACL SETUSER is a rule, or a part of a selector, and has no password or hash.
-    /// Any other argument may be a password whose `>` was forgotten.
+    /// Whether this argument of ACL SETUSER is a valid rule, or a part of a selector, that contains no
+    /// password or hash. Any other argument must be hidden, because it may be a password whose `>` was
+    /// forgotten.
     pub fn is_rule_without_password(word: &[u8]) -> bool {
         let word = word.strip_prefix(b"(").unwrap_or(word);
         let is_rule = |rule: &[u8]| Self::new(DEFAULT, false).apply(rule, false).is_ok();
@@ -160,7 +161,8 @@ impl User {
         }
         for rule in with_joined_selectors(rules)? {
             self.apply(&rule, has_all_channels).map_err(|why| {
-                // A wrong password must not get into a log.
+                // Hide the argument of `<password` in the error, so that a mistyped password does not end up
+                // in a log.
                 let shown = if rule.starts_with(b"<") { b"<..." } else { &rule[..] };
                 RulesError::BadRule { rule: String::from_utf8_lossy(shown).into_owned(), why }
             })?;
@@ -221,7 +223,7 @@ impl User {
         flags.into_iter().flatten().collect()
     }
 
-    /// Rules that make this user, as ACL LIST shows them.
+    /// Returns the ACL rules that describe this user, as ACL LIST shows them.
     pub fn text(&self) -> String {
         let mut words: Vec<String> = self.flags().into_iter().map(str::to_owned).collect();
         words.extend(self.passwords.iter().map(|hash| format!("#{hash}")));

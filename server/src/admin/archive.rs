@@ -37,7 +37,7 @@ pub fn archive(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
-/// The end of the log, and the archive's progress.
+/// HF.ARCHIVE POSITION: replies with the position at which the log ends, and with the archive's progress.
 fn position(context: &mut NodeContext<'_, '_, '_>) {
     let node = context.node;
     let log = context.node.store.log();

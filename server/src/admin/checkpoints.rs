@@ -63,7 +63,8 @@ pub fn shutdown(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     }
     let request = ShutdownRequest { checkpoint: !has("NOSAVE"), hand_over: !has("NOW") && !has("FORCE") };
     context.node.shutdown.request(request);
-    // Close this connection now, because the shutdown waits for the clients of `service-port`.
+    // Close this connection now. The shutdown waits for the clients of `service-port` to leave, so it would
+    // otherwise wait for this client.
     if context.session.info.via_service_port {
         return Ok(Next::Close);
     }

@@ -25,7 +25,7 @@ type Condition<'a> = Box<dyn Fn(&ClientInfo, u64) -> bool + 'a>;
 pub struct ClientFilter<'a> {
     /// Keyed by the option's name in upper case. If an option is repeated, the last one wins.
     conditions: BTreeMap<String, Condition<'a>>,
-    /// Empty: any id.
+    /// The client ids to select. An empty set selects any id.
     ids: BTreeSet<u64>,
     not_ids: BTreeSet<u64>,
     skips_caller: Option<bool>,

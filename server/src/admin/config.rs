@@ -189,13 +189,14 @@ fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: boo
         ));
     }
     let stored = stored_names(node, &pairs, is_for_all)?;
-    // Whether a port could be changed is known only later, and all directives must be undone if it could not.
-    // So ports may change only if everything else in the request can be undone.
+    // Whether a new port can be opened is known only later, and the whole CONFIG SET must be undone if it
+    // cannot. So a request may change ports only if all its other changes can be undone.
     let sets_password = pairs.iter().any(|(name, _)| is(name, "REQUIREPASS"));
     let may_move_ports = !context.in_transaction && !is_for_all && !sets_password && stored.is_empty();
     let storing = Storing::begin(node, &stored);
     let before = set(node, &pairs, caller, may_move_ports, stored.contains(&"client-output-buffer-limit"))?;
-    // `requirepass` may already have had this value, but without effect, because the password was retired.
+    // Apply the password even if `requirepass` already had this value, because the value had no effect if the
+    // password was retired.
     if !changes_user && sets_password {
         node.users.follow_password(&node.config.snapshot().requirepass);
     }
@@ -289,8 +290,8 @@ type Before = Vec<(&'static str, String)>;
 async fn move_ports(node: Arc<Node>, before: Before) -> Result<(), String> {
     let Err(why) = node.ports.reopen().await else { return Ok(()) };
     let pairs = Vec::from_iter(before.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
-    // Only reload the certificates. The old ports cannot be bound as a test, because this node may still hold
-    // them.
+    // When restoring the old values, only reload the certificates. Do not try to bind the old ports as a
+    // test, because this node may still be listening on them.
     let undone = node.config.set_if(&pairs, Caller::ADMINISTRATOR, |_, old| node.ports.prepare(old, old));
     node.apply_config(
         &undone.map_err(|error| format!("{why}; restoring the old values failed, too: {error}"))?,

@@ -184,7 +184,8 @@ fn set_readonly(context: &mut NodeContext<'_, '_, '_>, readonly: bool) -> Comman
     Ok(Next::Reply)
 }
 
-/// ASKING: has no effect, because a slot is served by one node at any time.
+/// ASKING has no effect in holdfast, because exactly one node serves a slot at any time, even during a
+/// migration.
 pub fn asking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     in_cluster(context)?;
     context.call.reply.ok();

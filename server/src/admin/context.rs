@@ -1,4 +1,5 @@
-//! The context and the result of a command about the node or the client.
+//! The context and the result of an administrative command, which is a command that acts on the node or on
+//! the client's connection instead of on keys.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,7 +18,7 @@ use crate::node::Node;
 /// The handler of a command about the node or the client.
 pub type NodeHandler = fn(&mut NodeContext<'_, '_, '_>) -> CommandResult<Next>;
 
-/// What happens after a command about the node or the client.
+/// What the connection does next, after the handler of an administrative command has returned.
 pub enum Next {
     /// The reply has been written.
     Reply,
@@ -47,7 +48,8 @@ pub struct DeferredReply {
 }
 
 impl Next {
-    /// The future returns the encoded reply. It runs to its end even if the client disconnects.
+    /// Defers the reply until the future `reply` returns it in encoded form. The future runs to completion
+    /// even if the client disconnects.
     pub fn reply_later(reply: impl Future<Output = Vec<u8>> + 'static) -> Self {
         let reply = Box::pin(async move { DeferredReply { bytes: reply.await, point: None } });
         Self::Later(Deferred { reply, ends_with_client: false })
@@ -76,7 +78,7 @@ impl Next {
         self
     }
 
-    /// The reply comes later: OK, or the error with which `done` ends.
+    /// Defers the reply until `done` completes. The reply is OK, or the error that `done` returns.
     pub fn ok_later(protocol: Protocol, done: impl Future<Output = CommandResult> + 'static) -> Self {
         Self::reply_later(async move {
             let result = done.await;

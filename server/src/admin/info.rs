@@ -26,8 +26,8 @@ use crate::node::upgrade;
 use crate::platform;
 use crate::stats::counters::{DurationBucket, Rate};
 
-/// What INFO learns by looking into slots. Each part is computed at most once per INFO, and only if a
-/// requested section needs it.
+/// The INFO values that can be computed only by inspecting slots. Each value is computed at most once per
+/// INFO, and only if a requested section needs it.
 struct LazySurvey<'s> {
     watchers: LazyCell<WatcherSurvey, &'s dyn Fn() -> WatcherSurvey>,
     /// The expiry estimates, indexed by the number of the database.
@@ -85,7 +85,8 @@ fn describe(node: &Node, wanted: &[String]) -> String {
     )
 }
 
-/// Plain INFO and `# Safety`, without locking a slot: fields that require access to the keys are 0.
+/// Returns the default INFO sections and `# Safety` without locking any slot. Fields that require access to
+/// the keys are reported as 0.
 pub fn without_locks(node: &Node) -> String {
     describe_with(
         node,
@@ -234,7 +235,7 @@ fn memory(node: &Node, text: &mut String) {
         "number_of_cached_scripts": node.lua.scripts.size().0,
         "number_of_functions": libraries.function_count(),
         "number_of_libraries": libraries.libraries.len(),
-        // Functions run in the Lua states of scripts.
+        // Functions share the Lua interpreters of scripts, so they have no memory of their own to report.
         "used_memory_vm_functions": 0,
         "used_memory_vm_total": lua,
         "used_memory_vm_total_human": human(lua),
@@ -258,7 +259,7 @@ fn memory(node: &Node, text: &mut String) {
     fields!(text,
         // All of `used_memory` counts for `maxmemory`.
         "mem_not_counted_for_evict": 0,
-        // Replicas are served from the log on the disk.
+        // There is no replication backlog in memory, because replicas are served from the log on disk.
         "mem_replication_backlog": 0,
         "mem_total_replication_buffers": 0,
         "mem_clients_slaves": 0,
@@ -336,11 +337,11 @@ fn persistence(node: &Node, text: &mut String) {
         "scrub_last_damage": scrub.last_damage,
     );
     archive(node, text);
-    // holdfast never forks.
+    // holdfast never forks a child process, so the copy-on-write counters are 0.
     zeros(text, &["current_cow_peak", "current_cow_size", "current_cow_size_age", "rdb_last_cow_size"]);
     zeros(text, &["aof_last_cow_size", "module_fork_in_progress", "module_fork_last_cow_size"]);
-    // Left out when the operating system cannot report it. The disk then has other problems, which the log's
-    // health shows.
+    // Omit the disk fields if the operating system cannot report the free space. Such a disk has other
+    // problems, too, which the fields about the log's health show.
     if let Ok((free_bytes, needed_bytes)) = node.store.disk_space() {
         fields!(text, "disk_free_bytes": free_bytes, "checkpoint_needs_bytes": needed_bytes);
     }
@@ -546,7 +547,7 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "tracking_total_items": tracking.items,
         "tracking_total_prefixes": tracking.prefixes,
         "pubsubshard_channels": node.channels.count_of(SubscriptionKind::ShardChannel),
-        // MIGRATE opens a connection each time.
+        // MIGRATE opens a new connection for each call, so no sockets are cached.
         "migrate_cached_sockets": 0,
         "total_error_replies": stats.error_replies.get(),
         "total_reads_processed": stats.reads.get(),
@@ -574,7 +575,8 @@ fn replication(node: &Node, text: &mut String) {
 }
 
 fn cpu(node: &Node, text: &mut String) {
-    // Redis's main thread runs the commands, so dashboards read its CPU time as the load of one worker.
+    // Dashboards expect the CPU time of Redis's main thread to show the load of the thread that runs
+    // commands. So report the CPU time of the first worker thread.
     let worker = node.stats.first_worker.get().map(|&thread| platform::cpu_seconds_of(thread));
     let (worker_system, worker_user) = worker.unwrap_or_default();
     let (system, user) = platform::cpu_seconds();

@@ -40,8 +40,8 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
             field("master_link_status", format_args!("down"));
             field("slave_read_only", format_args!("1"));
         }
-        // The node has opened a member's directory read-only, without its cluster, or is a member that may
-        // not serve as master.
+        // Either the node has opened a member's data directory read-only and without the cluster, or the node
+        // is a member that may not serve as master.
         None if node.standalone.is_some() && node.is_replica() || node.is_member_out_of_service() => {
             field("role", format_args!("slave"));
             field("master_link_status", format_args!("down"));

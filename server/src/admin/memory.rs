@@ -32,9 +32,9 @@ pub struct MemoryStats {
     pub log_buffer: u64,
     /// Messages that wait to be sent on the bus.
     pub links: u64,
-    /// Texts of scripts.
+    /// The source code of cached scripts.
     pub scripts: u64,
-    /// Texts of libraries.
+    /// The source code of function libraries.
     pub functions: u64,
     /// The anonymous part of `resident`, nearly all of which belongs to the allocator. It is also reported as
     /// `allocator_active`, as in Redis without jemalloc, because mimalloc's own counter does not fall when
@@ -154,7 +154,7 @@ fn write_stats(reply: &mut ReplyWriter<'_>, node: &Node) {
         ("peak.allocated", memory.peak),
         ("total.allocated", memory.used),
         ("startup.allocated", memory.startup),
-        // Replicas are served from the log on the disk.
+        // There is no replication backlog in memory, because replicas are served from the log on disk.
         ("replication.backlog", 0),
         ("clients.slaves", 0),
         ("clients.normal", memory.clients),

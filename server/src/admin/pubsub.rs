@@ -105,7 +105,8 @@ fn unsubscribe_from(
         confirm(Some(name), session.subscriptions.confirmed_count(kind));
     }
     session.share_subscription_counts();
-    // The target of a REDIRECT gets notifications for as long as it counts as a subscriber.
+    // A client that is the target of CLIENT TRACKING … REDIRECT gets invalidations for as long as it is
+    // subscribed. Send the pending ones before the confirmation of the unsubscription.
     node.tracking.between_notifications(|| session.send_mail_first());
     Ok(Next::Reply)
 }

@@ -71,7 +71,7 @@ pub fn info_modules(node: &Node, text: &mut String) {
     );
 }
 
-/// The fields of `# Safety` about indexes that cannot be searched.
+/// Writes the fields of INFO's `# Safety` section that report indexes which cannot be searched.
 pub fn info_problems(node: &Node, text: &mut String) {
     let statuses = node.search.indexes.statuses(platform::wall_clock_ms());
     if let Some(percent) = unbuilt_percents(&statuses).min() {

@@ -111,8 +111,9 @@ fn check_overlaps(known: &[Box<[u8]>], new: &[Box<[u8]>]) -> CommandResult {
     let known = known.iter().map(|prefix| (&**prefix, None));
     let new = new.iter().zip(0..).map(|(prefix, number)| (&**prefix, Some(number)));
     let mut all: Vec<(&[u8], Option<usize>)> = known.chain(new).collect();
-    // In ascending order, the texts that begin with a prefix follow it directly. A client may send very many
-    // prefixes, so not every pair is compared.
+    // After sorting, all strings that begin with a given prefix come directly after that prefix, so only
+    // neighbours need to be compared. Comparing every pair would be too slow, because a client may send very
+    // many prefixes.
     all.sort_unstable();
     let Some(pair) = all.windows(2).find(|pair| pair[1].0.starts_with(pair[0].0)) else { return Ok(()) };
     let (first, second) = if pair[0].1 <= pair[1].1 { (pair[0], pair[1]) } else { (pair[1], pair[0]) };

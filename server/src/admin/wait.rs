@@ -162,7 +162,8 @@ async fn wait_until_enough<R>(
         if let unwell @ LogHealth::Poisoned(_) = log.health() {
             break Err(CommandError::misconf(&unwell));
         }
-        // The pause ends even if no replica reports anything, so that the conditions above are checked again.
+        // Sleep only for a limited time, so that the conditions above are checked again even if no replica
+        // reports any progress.
         let pause = platform::sleep_ms(pauses.next_ms(deadline));
         match node.replication() {
             Some(peers) => tokio::select! {
@@ -181,8 +182,8 @@ fn deadline_us(timeout_ms: u64) -> Option<u64> {
     (timeout_ms > 0).then(|| platform::monotonic_us().saturating_add(timeout_ms.saturating_mul(1000)))
 }
 
-/// The pauses of a waiting client between two checks. They become longer and longer, so that thousands of
-/// waiting clients cost very little.
+/// Computes how long a waiting client sleeps between two checks. The pauses grow over time, so that thousands
+/// of waiting clients cost very little.
 struct Pauses {
     next_ms: u64,
 }

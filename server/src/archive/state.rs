@@ -27,9 +27,10 @@ pub struct Report {
     pub progress: Progress,
     /// The result of the archive's checks.
     pub verdict: Verdict,
-    /// The number of the last repair request that was begun; see [`ArchiveState::repairs`].
+    /// The number of the latest repair request that the archive's thread has started to handle; see
+    /// [`ArchiveState::repairs`].
     pub repair: u64,
-    /// The thread has run an uploader step on this archive.
+    /// Whether the archive's thread has run at least one upload step for this archive.
     pub has_begun: bool,
     /// The node is a replica.
     pub is_replica: bool,
@@ -38,7 +39,8 @@ pub struct Report {
     /// The last step or check failed because an encryption key is missing. Waiting for the storage does not
     /// help then.
     pub lacks_key: bool,
-    /// Since when this node has been responsible for uploading, wall clock, ms; `None` if it is not.
+    /// The time since which this node has been responsible for uploading (wall clock, ms). `None` if the node
+    /// is not responsible.
     pub due_since_ms: Option<u64>,
 }
 
@@ -56,7 +58,7 @@ pub enum Health {
     /// An object needed to restore the latest state is missing until the master repairs it, or an encryption
     /// key is missing.
     Damaged,
-    /// The archive has more than one branch of this shard's log.
+    /// The archive contains more than one branch of this shard's log, that is, histories that have diverged.
     Forked,
     /// This node cannot see, or cannot decrypt, the other nodes' uploads.
     Unshared,

@@ -25,15 +25,15 @@ use crate::platform;
 pub const PERIOD_MS: u64 = 50;
 /// The pause after an error.
 const RETRY_MS: u64 = 1000;
-/// How often the node looks for deleted values on its own disk.
+/// How often the node checks its own disk for deleted values that are old enough to be erased.
 const ERASE_PERIOD_MS: u64 = 600_000;
-/// Checks re-read this many times more data from a folder than from a bucket, because folder reads cost
-/// nothing.
+/// When the archive is a folder, its periodic checks read back this many times more data than for an S3
+/// bucket, because reading from a folder costs no money.
 const FOLDER_READING: u64 = 16;
 /// A backup ends when its client has fetched no object for this long.
 const BACKUP_TIMEOUT_MS: u64 = 120_000;
 
-/// This node's role for the archive.
+/// Determines this node's role for the archive, which decides whether the node uploads.
 pub fn role(node: &dyn Host) -> Role {
     let store = node.store();
     let shard = node.store().shard_id();
@@ -51,7 +51,8 @@ pub fn role(node: &dyn Host) -> Role {
     let owners = view.shards.iter().filter(|shard| !shard.slots.is_empty());
     let slots =
         owners.clone().find(|owner| owner.id == shard).map(|own| own.slots.clone()).unwrap_or_default();
-    // An empty node that is joining or has left its cluster must not upload: it would leave a stray folder.
+    // An empty node that is joining a cluster, or has left one, must not upload, because it would leave an
+    // unused shard folder in the archive.
     let is_in_use = match view.stats.slots_assigned {
         0 => false,
         _ if store.slots().key_count() > 0 => true,
@@ -60,8 +61,8 @@ pub fn role(node: &dyn Host) -> Role {
         }
         assigned => assigned == usize::from(SLOT_COUNT),
     };
-    // A shard without slots has no lease, but must still upload the last records of slots that have migrated
-    // away.
+    // A shard without slots holds no lease from the voters. Its master must upload anyway, because the
+    // archive needs the last records of the slots that have migrated away.
     let is_master = is_master
         && is_in_use
         && view.registry.cluster != ClusterId::default()
@@ -116,8 +117,9 @@ fn erase_if_due(node: &dyn Host, config: &Config, last: &mut Option<(JoinHandle<
     }
 }
 
-/// Once a second: starts the upload thread if an archive is configured, retains or releases log for it, and
-/// logs changes of its health. A hanging storage blocks none of this.
+/// Runs once a second. Starts the upload thread if an archive is configured, keeps or deletes the log files
+/// that the archive needs, and logs changes of the archive's health. This task continues even if the
+/// archive's storage hangs.
 pub async fn look_after(node: Arc<dyn Host>) {
     let mut said = (Health::Ok, Health::Ok);
     let mut was_on = false;
@@ -150,7 +152,8 @@ pub async fn look_after(node: Arc<dyn Host>) {
         let health = report.health(node.store(), &config);
         let behind_s = report.behind_ms() / 1000;
         let error = report.trouble(health);
-        // Log `Unshared` only if seen twice in a row: a new cluster's masters do not all begin at once.
+        // Log the state `Unshared` only if it is seen twice in a row, because the masters of a new cluster do
+        // not all begin to upload at the same time.
         let is_settled = std::mem::replace(&mut said.1, health) == health || health != Health::Unshared;
         let health = if is_settled { health } else { said.0 };
         match (std::mem::replace(&mut said.0, health), health) {
@@ -352,7 +355,7 @@ pub fn begin_backup(node: Arc<dyn Host>) -> Result<mpsc::Receiver<BackupObject>,
         let client = Arc::new(ToClient(sender));
         if let Err(error) = back_up(&*sending, &client) {
             tracing::info!(%error, "a backup has ended early, so it is incomplete");
-            // A client that has left needs no answer.
+            // Ignore a failure to send the error: it only means that the client has disconnected.
             client.send(Err(error)).ok();
         }
         *sending.archive().backup.lock() = None;
@@ -386,7 +389,8 @@ fn back_up(node: &dyn Host, client: &Arc<ToClient>) -> Result<()> {
         if uploader.progress.uploaded_objects > uploaded {
             taken_ms = platform::monotonic_ms();
         } else if platform::monotonic_ms() - taken_ms > BACKUP_TIMEOUT_MS {
-            // Send an empty object, so that an idle shard also detects a client that hangs.
+            // Send an empty object as a keepalive, so that a client that hangs is detected even if the shard
+            // has no new writes.
             client.put("", Vec::new())?;
             taken_ms = platform::monotonic_ms();
         }

@@ -43,13 +43,15 @@ struct QueueEntry {
     command: &'static BlockingCommand,
     arguments: Arc<[Box<[u8]>]>,
     protocol: Protocol,
-    /// When the client runs its request again by itself; see [`BlockingCommand::ready_at_ms`].
+    /// The time at which the client's request is retried even if no key has changed; see
+    /// [`BlockingCommand::ready_at_ms`].
     ready_at_ms: Option<u64>,
     /// When the client was queued (monotonic clock, ns).
     began_ns: u64,
     /// Passes the result of `serve` to `finish`.
     taken: Mutex<Taken>,
-    /// Receives the popped elements, unless the client's pop is final.
+    /// Receives the popped elements, so that they can be put back if the reply is not delivered. `None` if
+    /// this client's pop cannot be undone.
     popped: Option<Popped>,
 }
 
@@ -109,13 +111,15 @@ impl QueuedClient for QueueEntry {
     }
 
     fn serve(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> Serving {
-        // Imported data still exists at its source, so no client may take it here.
+        // While this node is the target of an import, no client may pop an element, because the element still
+        // exists on the source server.
         if self.has_lost_right(data.database()) || data.is_import_target() {
-            // The client runs its request again, and gets the refusal.
+            // Make the client run its request again, so that it gets the error for the refused request.
             self.blocked.recheck();
             return Serving::Gone;
         }
-        // Checked before anything is taken, because a reply can still be sent to a client that has left.
+        // Check for a disconnect before popping anything. Sending the reply would not detect the disconnect,
+        // because a write to such a socket can still succeed.
         if self.client.has_left() || !self.blocked.begin_serving() {
             return Serving::Gone;
         }
@@ -141,8 +145,8 @@ impl QueuedClient for QueueEntry {
                 self.blocked.not_served();
                 let ready_at_ms = self.command.ready_at_ms.and_then(|ready| ready(data, &args, Some(key)));
                 if ready_at_ms.is_some_and(|at_ms| self.ready_at_ms.is_none_or(|known_ms| at_ms < known_ms)) {
-                    // A stream entry now becomes ready before the client's timer fires. Running the request
-                    // again sets an earlier timer.
+                    // A stream entry will now become claimable earlier than the client's current timer fires.
+                    // Make the client run its request again, which sets an earlier timer.
                     self.blocked.recheck();
                 }
                 return Serving::Nothing;
@@ -317,13 +321,14 @@ impl BlockedRequest {
         }
     }
 
-    /// Raises the LSN that the reply after a timeout waits for, because that reply says that there was
-    /// nothing to take.
+    /// Raises the LSN that must be committed before the timeout reply is sent. That reply reveals that the
+    /// keys were empty, so it depends on the log like any other read.
     pub fn raise_shown_lsn(&self, lsn: Lsn) {
         self.blocked.raise_shown_lsn(lsn);
     }
 
-    /// Takes over the elements that were popped for the answer.
+    /// Transfers ownership of the elements that were popped for this client to the caller. They are then no
+    /// longer put back when this request is dropped.
     pub fn claim(&self) -> Option<delivery::Taken> {
         self.popped.as_ref()?.lock().take()?.claim()
     }
@@ -353,7 +358,7 @@ impl Drop for BlockedRequest {
     }
 }
 
-/// A position behind all other clients.
+/// Returns a queue position after those of all clients that are already blocked.
 fn last_position(node: &Node, session: &Session, timeout_ms: u64) -> QueuePosition {
     let deadline_ms = (timeout_ms > 0).then(|| platform::monotonic_ms() + timeout_ms.min(WAIT_MS_MAX));
     QueuePosition { number: node.next_queue_number(&session.info), deadline_ms, arguments: None }

@@ -103,8 +103,8 @@ fn serve_key(data: &mut LockedSlots<'_>, changed: DatabaseKey, served: &mut Serv
 }
 
 impl Served {
-    /// Gives the served clients their answers, after the records were committed or could not be. Then serves
-    /// the clients that were skipped because their destination slots were not locked.
+    /// Sends the served clients their replies, or an error if the commit has failed. Then serves the clients
+    /// that were skipped because the slots of their destination keys were not locked.
     #[inline]
     pub fn finish(self, node: &Node, committed: &Result<Lsn, AppendError>) {
         if let Some(served) = self.0 {
@@ -140,8 +140,8 @@ impl ServedClients {
     }
 }
 
-/// The slots that must be locked for the first client in the queue that can take something from the key;
-/// `None`: there is no such client.
+/// Returns the slots that must be locked to serve the first queued client that can take something from the
+/// key. Returns `None` if there is no such client.
 fn slots_of_first(
     node: &Node,
     changed: &DatabaseKey,

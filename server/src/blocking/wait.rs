@@ -27,9 +27,10 @@ enum WaitState {
     /// happens. If there is no element after all, `IfNotServed` says what happens next.
     BeingServed(IfNotServed),
     Answered(Answer),
-    /// The key has changed, but no command of this node can serve the client: it must run its request again.
+    /// The key has changed, but the command that changed it cannot serve the client, so the client must run
+    /// its request again.
     MustRunAgain,
-    /// The client no longer waits here.
+    /// The wait has ended.
     Over,
 }
 
@@ -48,7 +49,8 @@ pub struct BlockedClient {
     changed: Notify,
     /// The reply after a timeout.
     timeout_reply: Vec<u8>,
-    /// The LSN that `timeout_reply` waits for, because that reply reveals that there was nothing to take.
+    /// The LSN that must be committed before `timeout_reply` is sent, because that reply reveals that the
+    /// keys were empty.
     shown_lsn: AtomicU64,
     reply_period: u64,
 }
@@ -68,7 +70,7 @@ impl BlockedClient {
         }
     }
 
-    /// Raises the LSN that the reply after a timeout waits for.
+    /// Raises the LSN that must be committed before the timeout reply is sent.
     pub fn raise_shown_lsn(&self, lsn: Lsn) {
         self.shown_lsn.fetch_max(lsn.0, Ordering::Relaxed);
     }
@@ -98,7 +100,7 @@ impl BlockedClient {
         }
     }
 
-    /// Gives the client what was taken for it.
+    /// Ends the wait and gives the client its reply, which contains the elements that were popped for it.
     pub fn answer(&self, answer: Answer) {
         self.change(|state| {
             matches!(state, WaitState::BeingServed(_)).then_some(WaitState::Answered(answer))

@@ -32,19 +32,20 @@ pub fn is_unflagged_write(id: CommandId) -> bool {
 pub enum Handler {
     /// Runs under the locks of the slots of its keys.
     Data(DataHandler),
-    /// As `Data`. The answer waits until the change is durable, whatever `appendfsync` says.
+    /// Runs like `Data`, but the reply waits until the change is on disk, regardless of `appendfsync`.
     Durable(DataHandler),
-    /// As `Data`. The command may name more keys by patterns (SORT … GET), and locks their slots as it goes.
+    /// Runs like `Data`, but the command may access more keys through patterns (SORT … GET), and locks their
+    /// slots when it reaches them.
     Patterns(DataHandler),
     /// A container command. Subcommands with a key use the first handler, as for `Data`. The others use the
     /// second, as for `Node`.
     KeyOrNode(DataHandler, NodeHandler),
-    /// HF.FENCED: runs the command in its arguments under the locks of the slots of its keys, if the given
-    /// token holds the lock.
+    /// HF.FENCED: runs the command that is nested in its arguments, but only if the given fencing token
+    /// belongs to the current holder of the lock. The slots of the keys are locked meanwhile.
     Fenced,
-    /// HF.RESTORE: as `Data`, with a limit of its own for memory.
+    /// HF.RESTORE: runs like `Data`, but has its own memory limit.
     Pieces,
-    /// As `Data`. When there is nothing to take, the client is blocked.
+    /// Runs like `Data`, but blocks the client if there is no element to return.
     Blocking(&'static BlockingCommand),
     /// Locks out all other commands, and locks the slots that have keys. In a sharded cluster the command
     /// locks all slots at its start, so that it waits for slots that are migrating.
@@ -52,14 +53,15 @@ pub enum Handler {
     /// Runs without a lock, and may visit slots one at a time. A transaction or script with such a command
     /// keeps all other commands out.
     SlotBySlot(DataHandler),
-    /// As `SlotBySlot`, with access to the node and the client. In a transaction it runs under the locks of
-    /// all slots.
+    /// Runs like `SlotBySlot`, but also has access to the node and the client. In a transaction, the command
+    /// runs with all slots locked.
     NodeSlotBySlot(NodeHandler),
-    /// As `SlotBySlot`, with the node's indexes. If it writes, it may lock any slot.
+    /// Runs like `SlotBySlot`, but also has access to the node's search indexes. A command that writes may
+    /// lock any slot.
     Search(SearchHandler),
     /// Uses no slot.
     Plain(DataHandler),
-    /// As `Plain`, with access to the node and the client.
+    /// Runs like `Plain`, but also has access to the node and the client.
     Node(NodeHandler),
     /// Run by `scripting`, under the locks of the slots of its keys. The script may lock more slots while it
     /// runs.
@@ -101,7 +103,7 @@ impl Handler {
         }
     }
 
-    /// Whether the command may look into any slot without holding it.
+    /// Whether the command may read any slot, including slots that it has not locked in advance.
     pub fn visits_slots(self) -> bool {
         matches!(self, Self::SlotBySlot(_) | Self::Search(_))
     }

@@ -14,10 +14,12 @@ use crate::node::Node;
 /// Maximum bytes of records, in addition to the request's own size and to [`DATA_TIMES`] times the size of
 /// the node's data.
 const RECORD_BYTES_MAX: usize = 512 << 20;
-/// This factor is large enough to move or remove all data, one element at a time. A short element takes much
-/// more space in the log than in memory.
+/// A transaction or script may log up to this many times the size of the node's data. That is enough to move
+/// or remove all data one element at a time, although a short element takes much more space in the log than
+/// in memory.
 const DATA_TIMES: u64 = 16;
-/// Without `maxmemory`, growth is counted only once the records are this long.
+/// If `maxmemory` is not set, memory growth is measured only after the log records of the transaction or
+/// script have reached this many bytes.
 const COUNTED_FROM_BYTES: usize = 1 << 20;
 /// Even above `maxmemory`, the commands may add `maxmemory / EXCESS_PART` bytes, plus `REQUEST_TIMES` times
 /// the request's size. So a transaction that began with enough memory is nearly never rolled back.

@@ -55,7 +55,7 @@ pub enum Within {
 }
 
 impl<'c> Call<'c> {
-    /// The call of a command that was resolved to this row.
+    /// Creates a call from a command's id, its row in the command table, and its arguments.
     #[inline]
     pub fn new(id: CommandId, spec: &'static CommandSpec, args: Arguments<'c>) -> Self {
         Self { id, spec, handler: handler(id), args }
@@ -66,7 +66,7 @@ impl<'c> Call<'c> {
         RowNumber::of(self.id, self.spec)
     }
 
-    /// The subject of the permission check when the command runs in this database.
+    /// Describes this call for the ACL permission check, assuming that the command runs in `database`.
     #[inline]
     pub fn subject(&self, database: DatabaseId) -> Subject<'c> {
         Subject { id: self.id, spec: self.spec, args: self.args, database }
@@ -126,7 +126,7 @@ impl<'c> Call<'c> {
             }
         }
         let here = match self.handler {
-            // Nearly all requests.
+            // This arm is the common case, which nearly all requests take.
             Handler::Data(run) => {
                 context.data.begin(self.args);
                 Some(run(context).map(|()| Next::Reply))
@@ -139,7 +139,7 @@ impl<'c> Call<'c> {
         };
         let mut result = match here {
             None | Some(Err(CommandError::Partitioned)) => {
-                // HF.ZRESTORE is audited although it has a key.
+                // Commands with keys are usually not audited, but HF.ZRESTORE is.
                 audited = audited.or_else(|| self.audited(session));
                 elsewhere(session, context)
             }
@@ -313,8 +313,8 @@ fn call_any_handler(
     }
 }
 
-/// Takes something for a client that was already blocked, and whose request runs again. A key of another type
-/// does not end the client's wait, just as it did not while the client was queued.
+/// Pops for a client that was already blocked, and whose request is now being run again. If a key has the
+/// wrong type, the client keeps waiting instead of getting an error, as it would have in the queue.
 #[cold]
 fn take_as_served(
     command: &BlockingCommand,
@@ -409,8 +409,8 @@ pub fn check_writable(node: &Node, spec: &CommandSpec, config: &Config) -> Comma
     Ok(())
 }
 
-/// Whether a command in a cluster locked its slots while this node was the master. If the node has become a
-/// replica since, it closes the slots to writes only after the command has ended.
+/// Whether this is a cluster node that was master when the command locked its slots. If the node has become a
+/// replica since then, the slots reject writes only after the command has ended.
 fn began_as_master(node: &Node, data: &LockedSlots<'_>) -> bool {
     node.cluster.is_some() && data.may_change()
 }

@@ -11,8 +11,9 @@ use holdfast_storage::slots::pieces::{Piece, PieceFault, Transfer};
 use crate::config::MaxmemoryPolicy;
 use crate::node::Node;
 
-/// A key that has filled a node is a little larger than `maxmemory`, and may have a different layout in
-/// memory when it is restored. So the key may exceed the limit by a sixteenth plus this many bytes.
+/// A single key that has filled a node is a little larger than `maxmemory`, and may have a different layout
+/// in memory when it is restored. So a restored key may exceed `maxmemory` by a sixteenth plus this many
+/// bytes.
 const EXCESS_BYTES: u64 = 8 << 20;
 
 /// `HF.RESTORE key transfer number BEGIN | TEXT offset bytes | TAIL offset bytes | PART bytes | END expiry
@@ -64,10 +65,11 @@ pub fn restore(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult 
     Ok(())
 }
 
-/// Returns the maximum total bytes of all unfinished values. These values do not count towards `maxmemory`,
-/// so that clients can write while a key and its replacement are both in memory. The values must fit beside
-/// `staying`, the part of the `used` bytes that is not replaced. Until the replacement, they must also fit
-/// into the memory margin.
+/// Returns the maximum total size, in bytes, of all values that HF.RESTORE is still receiving. These values
+/// do not count towards `maxmemory`, so that clients can write while a key and its replacement are both in
+/// memory. `staying` is the part of the `used` bytes that will not be replaced, and the values must fit in
+/// addition to it. Until the old keys are replaced, the values must also fit into the spare memory above
+/// `maxmemory`.
 fn limit(maxmemory: u64, used: u64, staying: u64) -> u64 {
     if maxmemory == 0 {
         return u64::MAX;

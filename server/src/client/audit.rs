@@ -37,7 +37,7 @@ pub struct AuditedCommand {
     command: String,
     /// An argument was redacted. The command's error text might quote that argument.
     has_password: bool,
-    /// The command is of a kind that its sender sends continuously.
+    /// Whether tools send this command over and over, so that it is logged only once per connection.
     pub is_stream: bool,
 }
 
@@ -54,7 +54,7 @@ impl AuditedCommand {
         is_logged(spec, arguments, streams).then(|| Self::new(spec, arguments, client))
     }
 
-    /// Creates the audit entry for a command that decides itself when it is logged.
+    /// Creates the audit entry for a command whose handler decides when the entry is logged.
     #[cold]
     pub fn new(spec: &CommandSpec, arguments: Arguments<'_>, client: &ClientInfo) -> Box<Self> {
         let is_plain = |word: &[u8]| {

@@ -15,7 +15,8 @@ use crate::config::Config;
 const LARGEST_MAX: usize = 32;
 const LARGE_BYTES: usize = 256 << 10;
 
-/// The memory of all clients as last measured. An exact sum would cost every request a shared counter.
+/// The total memory of all clients at the last measurement. An exact, current total would require every
+/// request to update a shared counter.
 #[derive(Default)]
 pub struct Sample {
     bytes: AtomicU64,

@@ -32,8 +32,8 @@ pub trait Unblock: Send + Sync + std::fmt::Debug {
     fn withdraw(&self);
 }
 
-/// A text about a client that other threads read. A label never returns a lock guard, so code that prints
-/// several labels cannot deadlock with code that prints them in another order.
+/// A string about a client, such as its name, that other threads can read. Its methods never return a lock
+/// guard, so two threads that read several labels in different orders cannot deadlock.
 #[derive(Debug)]
 pub struct Label<T: ?Sized>(Mutex<Arc<T>>);
 
@@ -94,7 +94,7 @@ pub struct ClientInfo {
     pub is_monitor: AtomicBool,
     /// Messages from other clients that have not been written to this client's output yet.
     pub mail: Mailbox,
-    /// The client's part in CLIENT TRACKING.
+    /// The client's CLIENT TRACKING flags.
     pub tracking: TrackingFlags,
     /// The connection is to be closed.
     pub killed: AtomicBool,
@@ -102,7 +102,7 @@ pub struct ClientInfo {
     pub via_service_port: bool,
     /// The state that only a client of `service-port` needs.
     pub service: ServiceFlags,
-    /// The tickets of the client's elements in flight.
+    /// The tickets for the popped elements whose receipt this client has not confirmed yet.
     pub receipts: Receipts,
     /// The client's socket. It is set once a worker has taken the connection.
     pub socket: OnceLock<SocketObserver>,
@@ -189,7 +189,7 @@ pub struct ClientWait {
     pub awaited_pop: Mutex<Option<SharedRequest>>,
 }
 
-/// A client's part in CLIENT TRACKING.
+/// The CLIENT TRACKING flags of a client, which other threads can read.
 #[derive(Debug, Default)]
 pub struct TrackingFlags {
     /// The client keeps a cache (CLIENT TRACKING).
@@ -209,8 +209,8 @@ pub struct ServiceFlags {
     pub is_forwarded: AtomicBool,
     /// The forwarding member has reported that the client closed its side of the connection.
     pub has_hung_up: AtomicBool,
-    /// The client's next SCRIPT KILL or FUNCTION KILL was carried out ahead of time, and has already ended a
-    /// script (`scripting/kill.rs`).
+    /// The client's next SCRIPT KILL or FUNCTION KILL has already been carried out before the request was
+    /// read, and has ended a script (`scripting/kill.rs`).
     pub kill_already_applied: AtomicBool,
     /// The member that the client is connected to is stopping. The client's blocking commands, including a
     /// current one, take no more elements and wait until the connection is closed.
@@ -308,8 +308,8 @@ impl ClientInfo {
             || self.socket.get().is_some_and(SocketObserver::is_closed)
     }
 
-    /// Whether the next master waits for this session in a handover, because the client would otherwise miss
-    /// events that happen before its session arrives.
+    /// Whether, in a handover, the new master must wait until this client's session has moved to it. The
+    /// client would otherwise miss the events that happen before its session arrives.
     pub fn is_awaited(&self) -> bool {
         self.is_subscriber()
             || self.tracking.is_on.load(Ordering::Relaxed)
@@ -335,8 +335,8 @@ impl ClientInfo {
         self.via_service_port && (has_none || self.service.session_epoch.is_recalled())
     }
 
-    /// Recalls the session from its master between two commands, if `is_over` is true for that master's
-    /// epoch.
+    /// Asks the master that hosts this client's session to return the session between two commands, but only
+    /// if `is_over` returns true for that master's epoch.
     pub fn recall(&self, is_over: impl Fn(Epoch) -> bool) {
         let recalled =
             |state: u64| SessionEpoch::epoch_of(state).filter(|epoch| is_over(*epoch)).map(|_| state | 1);
@@ -345,7 +345,8 @@ impl ClientInfo {
         }
     }
 
-    /// Sets [`ServiceFlags::gets_no_jobs`].
+    /// Stops the client's blocking commands from popping any more elements, by setting
+    /// [`ServiceFlags::gets_no_jobs`].
     pub fn withhold_jobs(&self) {
         self.service.gets_no_jobs.store(true, Ordering::Release);
         self.wake.send();
@@ -364,9 +365,9 @@ impl ClientInfo {
     }
 }
 
-/// The epoch of a session in a replica set: the epoch of the session's master plus 1, and in the lowest bit
-/// whether the session is recalled. Both share one atomic, so that a late recall cannot affect the session
-/// after it has moved to the next master.
+/// Identifies which master of a replica set hosts a client's session. The value holds that master's epoch
+/// plus 1, and its lowest bit says whether the session has been recalled (asked back from that master). Both
+/// share one atomic, so that a late recall cannot affect the session after it has moved to the next master.
 #[derive(Debug, Default)]
 pub struct SessionEpoch(AtomicU64);
 
@@ -435,8 +436,9 @@ impl ReplicaWait {
     }
 }
 
-/// Wakes one task. A signal that is sent while the task does not listen is kept; several signals count as
-/// one. Listening again is very cheap, which matters because a connection does so between any two reads.
+/// Wakes one task. A signal that is sent while the task is not waiting is kept for its next wait, and several
+/// signals count as one. Starting a new wait is very cheap, which matters because a connection does so
+/// between any two reads.
 #[derive(Debug, Default)]
 pub struct WakeSignal {
     is_sent: AtomicBool,
@@ -557,13 +559,14 @@ impl Clients {
         late
     }
 
-    /// The pseudo-client that runs commands for other nodes. It is in no list, and cannot be killed.
+    /// Returns the pseudo-client that runs commands on behalf of other nodes. It does not appear in CLIENT
+    /// LIST, and cannot be killed.
     pub fn unlisted(&self) -> Arc<ClientInfo> {
         let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
         Arc::new(self.new_client(nowhere, nowhere, platform::wall_clock_ms()))
     }
 
-    /// A client that is in no list, and does not count towards `maxclients`.
+    /// Creates a client that does not appear in CLIENT LIST, and does not count towards `maxclients`.
     pub fn new_client(&self, address: SocketAddr, local_address: SocketAddr, now_ms: u64) -> ClientInfo {
         ClientInfo {
             id: self.new_id(),
@@ -606,8 +609,8 @@ impl Clients {
     /// counts, in bytes.
     pub fn count_memory(&self, client: &ClientInfo) -> usize {
         let bytes = client.memory_bytes();
-        // Several tasks may count the same client at the same time. Each subtracts the value that it has
-        // replaced.
+        // Several tasks may recount the same client at the same time. The total stays correct, because each
+        // task subtracts exactly the old count that it has replaced.
         let counted =
             client.memory.counted_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| {
                 (before != DISCONNECTED).then_some(bytes)

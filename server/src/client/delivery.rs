@@ -1,5 +1,6 @@
-//! The pending decisions about popped elements. Connections record these decisions here, and
-//! `crate::delivery` carries them out.
+//! Tracks popped elements for which it is not settled yet whether the client has received them or whether
+//! they return to their list. Connections record the outcomes here, and `crate::delivery` applies them to the
+//! data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +51,8 @@ pub fn advice(clients: &[Arc<ClientInfo>], config: &Config) -> String {
         &["resque:queue:*"],
         &["huey.redis.*"],
     ];
-    /// Of each request, at most this many arguments of at most this many bytes are looked at.
+    /// Limits both how many arguments of each request are inspected, and how many bytes such an argument may
+    /// have.
     const LOOKED_AT_MAX: usize = 128;
     let mut missing = std::collections::BTreeSet::new();
     for request in clients.iter().filter_map(|client| client.wait.awaited_pop.lock().clone()) {
@@ -86,7 +88,8 @@ pub fn expect_pop<'k>(data: &mut LockedSlots<'_>, mut keys: impl Iterator<Item =
     }
 }
 
-/// Whether this command's pop can be undone, or kept in flight.
+/// Whether this command is a pop that can be undone, or whose elements can be kept in flight until the client
+/// confirms their receipt.
 #[inline]
 pub fn is_pop(id: CommandId) -> bool {
     use CommandId::{
@@ -108,7 +111,7 @@ pub fn is_pop(id: CommandId) -> bool {
     )
 }
 
-/// The number that identifies a process in a ticket.
+/// Returns the number by which delivery tickets identify one run of a node's process.
 pub fn process_of(incarnation: Incarnation) -> u32 {
     incarnation.0 as u32
 }
@@ -126,12 +129,13 @@ pub enum Taken {
 pub struct Unclaimed(Arc<Deliveries>, Option<Taken>);
 
 impl Unclaimed {
-    /// Guards `taken`.
+    /// Wraps `taken`, so that its elements return to their list unless they are claimed.
     pub fn new(deliveries: &Arc<Deliveries>, taken: Taken) -> Self {
         Self(deliveries.clone(), Some(taken))
     }
 
-    /// The connection takes the elements over.
+    /// Transfers ownership of the elements to the client's connection, so that dropping this value no longer
+    /// returns them to their list.
     pub fn claim(mut self) -> Option<Taken> {
         self.1.take()
     }
@@ -168,7 +172,8 @@ pub enum Fate {
 pub struct Pending {
     /// Pops to undo.
     pub pops: Vec<Pop>,
-    /// Tickets that are not in `received`.
+    /// The reported outcomes that wait to be processed, each with its ticket. Confirmed tickets that are kept
+    /// in `received` are not listed here.
     pub notices: Vec<(Fate, Ticket)>,
     /// Confirmed tickets by slot, with the time at which the slot's first ticket arrived. The slot's next pop
     /// deletes their elements in its own record, which saves a round of replication for each job. It also
@@ -176,14 +181,14 @@ pub struct Pending {
     pub received: BTreeMap<SlotId, (u64, Vec<Ticket>)>,
     /// The jobs that have returned to their lists because a client reset its connection.
     pub resets: Resets,
-    /// Clients that may have tickets.
+    /// The clients that may have unconfirmed tickets, and are therefore checked periodically.
     watched: Vec<Arc<ClientInfo>>,
 }
 
-/// The node's state of deliveries.
+/// The node's state for tracking whether clients have received the elements that they popped.
 #[derive(Default)]
 pub struct Deliveries {
-    /// See [`process_of`].
+    /// The number by which tickets identify this process; see [`process_of`].
     pub process: AtomicU32,
     /// The pending work. Do not lock a slot while holding this mutex.
     pub pending: Mutex<Pending>,
@@ -225,8 +230,9 @@ impl Deliveries {
             Some(client.receipts.holder.load(Relaxed)).filter(|holder| *holder != 0).unwrap_or(issuer);
         let kept =
             data.keep_in_flight(&pop, holder, issuer, |count| self.next_number.fetch_add(count, Relaxed));
-        // The pop was accepted under the same locks, so no refusal is expected. The pop cannot fail any more,
-        // but a plain pop can still be undone if the client does not get its reply.
+        // A refusal is not expected here, because the log has just accepted the pop under the same locks. If
+        // it happens, it is too late to fail the pop. Treat it as a plain pop, which can still be undone if
+        // the reply is not sent.
         let Ok(ticket) = kept else { return Some(Taken::Plain(pop)) };
         let mut pending = self.pending.lock();
         pending.resets.on_pop(data, &pop, &ticket, blocked_ns);
@@ -249,7 +255,7 @@ impl Deliveries {
         }
     }
 
-    /// Has these pops undone.
+    /// Queues these pops to be undone, which returns their elements to their lists.
     pub fn undo(&self, pops: impl IntoIterator<Item = Pop>) {
         self.pending.lock().pops.extend(pops);
         self.has_work.notify_one();
@@ -270,7 +276,8 @@ impl Deliveries {
         }
     }
 
-    /// Takes the tickets that are confirmed because a request of `client` has just been read.
+    /// Removes and returns the tickets of `client` that are now confirmed. A new request from the client
+    /// shows that it has received the earlier replies.
     #[inline]
     pub fn take_confirmed(client: &ClientInfo) -> Vec<Ticket> {
         match client.socket.get() {
@@ -287,8 +294,9 @@ impl Deliveries {
         }
     }
 
-    /// Decides the fate of the tickets that remain when a connection ends. The socket must still be open. A
-    /// close has to confirm these tickets, or `redis-cli BRPOP` would get the same element forever.
+    /// Decides, for the tickets that remain when a connection ends, whether the client has received their
+    /// elements. The socket must still be open. An orderly close must count as a receipt, because otherwise
+    /// every run of `redis-cli BRPOP` would get the same element again.
     pub async fn end_connection(&self, client: &ClientInfo) {
         let receipts = &client.receipts;
         if let Some(socket) = client.socket.get().filter(|_| receipts.has_ended_in_order.load(Relaxed)) {
@@ -301,13 +309,15 @@ impl Deliveries {
             }
         }
         if receipts.has_tickets() && client.socket.get().is_some_and(|socket| !socket.is_intact()) {
-            // A reset can come before TCP's acknowledgement.
+            // The client's reset can arrive before TCP has acknowledged the reply, so take all tickets whose
+            // replies were written.
             self.post(Fate::Reset, receipts.take_written());
         }
         self.post(Fate::NotReceived, receipts.take(usize::MAX));
     }
 
-    /// Notes that a member has lost its clients.
+    /// Records that a member has failed and dropped its clients' connections. For a while afterwards, closing
+    /// a connection does not confirm a receipt.
     pub fn note_failure(&self) {
         self.doubts_until_ms.store(platform::monotonic_ms() + AFTER_FAILURE_MS, Relaxed);
     }

@@ -25,15 +25,15 @@ pub struct LongSearch {
     /// The log's reply period and the number of times the slots had been reloaded when the search began. The
     /// result is invalid if either has changed since.
     pub history: (u64, u64),
-    /// Gets the result.
+    /// Receives the result from the search thread.
     pub found: oneshot::Receiver<Found>,
-    /// Closed after that.
+    /// This channel is closed after the search thread has sent its result.
     pub running: watch::Receiver<()>,
     /// Tells the thread to stop.
     pub is_cancelled: Arc<AtomicBool>,
     /// The length of the search's request in RESP, in bytes.
     pub request_bytes: usize,
-    /// [`Found::took_ns`], once the result is taken.
+    /// How long the search has run ([`Found::took_ns`]). It is set when the result is received.
     pub took_ns: u64,
 }
 

@@ -22,8 +22,9 @@ pub struct Messages {
     pub point: Option<ReplyPoint>,
 }
 
-/// Returns the log position that a batch of messages waits for, which has the highest of their LSNs. No
-/// message of the batch is sent if the reply period of any of them has ended.
+/// Returns the log position that must be committed before a batch of messages is sent, which is the highest
+/// of their LSNs. If any of the messages may refer to a write that was discarded since (its reply period has
+/// ended), no message of the batch is sent.
 pub fn common_point(points: impl IntoIterator<Item = ReplyPoint>) -> Option<ReplyPoint> {
     let points = points.into_iter().filter(|point| point.lsn > Lsn::ZERO);
     points.reduce(|one, other| ReplyPoint {
@@ -33,7 +34,7 @@ pub fn common_point(points: impl IntoIterator<Item = ReplyPoint>) -> Option<Repl
 }
 
 impl Messages {
-    /// Whether this is a notification of CLIENT TRACKING in the form that only RESP3 has.
+    /// Whether this is a CLIENT TRACKING invalidation in the push format that exists only in RESP3.
     pub fn is_of_tracking(&self) -> bool {
         self.bytes.starts_with(b">2\r\n")
     }
@@ -59,7 +60,8 @@ impl Mailbox {
         self.bytes.load(Ordering::Acquire)
     }
 
-    /// Moves messages to `out` until they have about `bytes_max` bytes. Returns their [`common_point`].
+    /// Moves messages to `out` until about `bytes_max` bytes have been moved. Returns the log position that
+    /// must be committed before they are sent ([`common_point`]).
     pub fn take(&self, bytes_max: usize, protocol: Protocol, out: &mut Vec<u8>) -> Option<ReplyPoint> {
         self.take_except(|_, _| false, bytes_max, protocol, out)
     }

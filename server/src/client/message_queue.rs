@@ -54,8 +54,8 @@ pub fn must_pause(client: &ClientInfo) -> bool {
 /// The published messages that have not been delivered or forwarded yet.
 #[derive(Default)]
 pub struct MessageQueue {
-    /// Messages are collected for one turn of a worker, because consecutive messages can share one entry in
-    /// each mailbox.
+    /// The messages that have not been put into the subscribers' mailboxes yet. They are collected while a
+    /// worker runs one batch of requests, because consecutive messages can share one entry in each mailbox.
     undelivered: Vec<Queued>,
     unforwarded: VecDeque<Queued>,
     /// The subscribers' output limit when the last message was published; 0: none.
@@ -90,9 +90,10 @@ impl MessageQueue {
         }
     }
 
-    /// Calls `send` with the delivered messages that are safe now that the log has `reached` this point.
-    /// The log still has the records of all reply periods from `oldest_kept_period` on. Returns whether other
-    /// messages still wait.
+    /// Calls `send` with the locally delivered messages that may now be forwarded to other nodes, because the
+    /// log has `reached` their position. Messages from a reply period before `oldest_kept_period` are
+    /// dropped, because their records may no longer be in the log. Returns whether other messages are still
+    /// waiting.
     pub fn forward(
         &mut self,
         reached: ReplyPoint,

@@ -19,7 +19,7 @@ pub mod forwarding;
 pub(crate) mod stream;
 /// Memory of all clients together, and its limit.
 pub(crate) mod client_memory;
-/// Published messages in their order, until subscribers and other nodes have them.
+/// Keeps published messages in order until they have reached the subscribers and the other nodes.
 pub(crate) mod message_queue;
 /// Subscriptions, and the messages for subscribers.
 pub(crate) mod pubsub;

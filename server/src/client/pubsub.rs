@@ -138,7 +138,8 @@ impl Channels {
         self.deliver_queued(&mut self.queue.lock());
     }
 
-    /// [`Self::deliver`], then [`MessageQueue::forward`].
+    /// Delivers messages to this node's subscribers ([`Self::deliver`]), and then forwards messages to the
+    /// other nodes ([`MessageQueue::forward`]).
     pub fn deliver_and_forward(
         &self,
         reached: ReplyPoint,
@@ -213,7 +214,8 @@ impl Channels {
     }
 }
 
-/// Whether two messages that follow each other have the same receivers, and are small.
+/// Whether two consecutive messages may share one mailbox entry. They must have the same receivers, and both
+/// must be small.
 fn may_go_together(one: &Publication, next: &Publication) -> bool {
     let skip_same = one.skipped_client == next.skipped_client;
     let one = &one.published;

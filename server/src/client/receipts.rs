@@ -18,8 +18,8 @@ use holdfast_storage::slots::in_flight::Ticket;
 
 use crate::platform::{self, SocketObserver};
 
-/// Beyond this many tickets, TCP's acknowledgement confirms the older ones. This bounds the memory of a
-/// client that sends a long pipeline and then only reads.
+/// If a client has more than this many unconfirmed tickets, TCP's acknowledgement alone confirms the older
+/// ones. This bounds the memory of a client that sends a long pipeline and then only reads.
 const TICKETS_MAX: usize = 1024;
 
 /// One client's tickets.
@@ -27,7 +27,8 @@ const TICKETS_MAX: usize = 1024;
 pub struct Receipts {
     /// The process that has the client's socket, if that is not this process; see [`Ticket::holder`].
     pub holder: AtomicU32,
-    /// The session has ended after its last reply: by QUIT, a close, or the stop of its member.
+    /// Whether the session has ended in an orderly way after its last reply: by QUIT, by a close of the
+    /// connection, or because the member that the client is connected to has stopped.
     pub has_ended_in_order: AtomicBool,
     has_tickets: AtomicBool,
     state: Mutex<State>,
@@ -85,7 +86,8 @@ impl Receipts {
         open.get_mut(held).into_iter().for_each(|open| open.end = Some(*written));
     }
 
-    /// Takes the oldest ticket, whose reply has gone to the member that has the socket.
+    /// Removes and returns the oldest ticket. Called when the ticket's reply has been forwarded to the member
+    /// that the client is connected to.
     pub fn take_oldest(&self) -> Option<Ticket> {
         self.take(1).pop()
     }
@@ -121,7 +123,8 @@ impl Receipts {
         count_max: usize,
         socket: &SocketObserver,
     ) -> Vec<Ticket> {
-        // Under TLS more bytes are unacknowledged than were counted, which only delays the confirmation.
+        // With TLS, the socket reports more unacknowledged bytes than were counted here, because of the
+        // encryption overhead. That only delays the confirmation.
         let acknowledged = state.written.checked_sub(socket.unacknowledged_bytes() as u64);
         let is_acknowledged = |open: &&Open| open.end.is_some() && open.end <= acknowledged;
         let count = state.open.iter().take(count_max).take_while(is_acknowledged).count();

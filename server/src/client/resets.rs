@@ -14,7 +14,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// A job counts as received once this many of its deliveries have ended with a reset.
 const RESETS_MAX: u8 = 3;
-/// Resets are counted for at most this many jobs of one pop. The other jobs are counted once these are gone.
+/// Connection resets are counted for at most this many jobs of one pop. Resets of the pop's other jobs are
+/// counted only after these first jobs have left the list for good.
 const COUNTED_MAX: usize = 4096;
 /// A table that reaches this many jobs is cleared. Most of its jobs have been confirmed in another way by
 /// then.
@@ -30,7 +31,8 @@ fn mark_of(ticket: &Ticket, element: &[u8]) -> u64 {
     xxh3_64_with_seed(element, xxh3_64(&ticket.key) ^ u64::from(ticket.database))
 }
 
-/// Names an element in flight: [`Ticket::issuer`], and its number.
+/// Identifies an element in flight by the process that issued its ticket ([`Ticket::issuer`]), and by the
+/// number that this process gave the element.
 type ElementId = (u32, u64);
 
 fn ids_of(ticket: &Ticket) -> impl Iterator<Item = ElementId> {

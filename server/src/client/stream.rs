@@ -17,7 +17,7 @@ use crate::platform::{OwnedReadHalf, OwnedWriteHalf};
 pub enum FromClient {
     /// The client is connected to this node.
     Socket(OwnedReadHalf),
-    /// Another member forwards it.
+    /// The client is connected to another member, which forwards the client's input on this channel.
     Forwarded(Rc<Channel>),
 }
 
@@ -46,7 +46,7 @@ impl AsyncRead for FromClient {
 pub enum ToClient {
     /// The client is connected to this node.
     Socket(OwnedWriteHalf),
-    /// Another member forwards it.
+    /// The client is connected to another member, which passes the output on to the client.
     Forwarded(Rc<Channel>),
 }
 
@@ -64,7 +64,7 @@ impl ToClient {
         }
     }
 
-    /// The socket, if bytes can be written to it as they are.
+    /// Returns the socket if bytes can be written to it directly, without TLS or forwarding.
     pub fn socket(&self) -> Option<BorrowedFd<'_>> {
         match self {
             Self::Socket(half) => half.socket(),

@@ -1,6 +1,7 @@
 //! Assigns writer numbers, which identify the client behind each log record. A *note* in the log maps a
 //! number to its client (`storage/src/slots/writers.rs`). Connections with the same name, user and host share
-//! a number. A number is reused for another writer only after all grants of that number have ended.
+//! a number. A connection may use a number for a limited time (a *grant*), and a number is reused for another
+//! writer only after all its grants have ended.
 
 use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::slots::LockedSlots;
@@ -19,8 +20,8 @@ pub struct Grant {
     number: WriterNumber,
     /// When the note for this number was logged (wall clock, ms).
     noted_ms: u64,
-    /// The log's reply period when the note was logged. In a later reply period the note may be gone, and
-    /// another master may have used the number.
+    /// The log's reply period when the note was logged. If the period has changed since, the log may have
+    /// been truncated, so the note may be gone and another master may have used the number.
     reply_period: u64,
 }
 

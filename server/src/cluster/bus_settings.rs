@@ -25,7 +25,8 @@ pub fn source_address(config: &Config) -> Option<IpAddr> {
     config.bind_source_addr.or(listens_on)
 }
 
-/// What a cluster node whose bus has this port tells others about itself.
+/// Returns the addresses and other details that this node announces to the other nodes. `bus_port` is the
+/// port on which its bus listens.
 pub fn announced(config: &Config, bus_port: u16) -> Announced {
     let or_own = |announced: u16, own: u16| if announced == 0 { own } else { announced };
     let seeds = config.cluster_seeds.iter().filter_map(|seed| host_and_port(seed));
@@ -102,7 +103,7 @@ pub fn core_settings(config: &Config) -> Settings {
         }),
         unclean_failover: config.unclean_failover,
         auto_join: config.cluster_auto_join,
-        // `bus_config` sets it, once.
+        // The real value is set once, at startup, by `bus_config`.
         is_open: false,
     }
 }
@@ -126,8 +127,8 @@ fn configured_secrets(config: &Config) -> Secrets {
     Secrets { current: secret(&config.cluster_secret), previous, join_password: None }
 }
 
-/// The password that lets a node join a cluster without `cluster-secret`. A node may do everything, so the
-/// password is valid only while it also gives a client all permissions.
+/// Returns the password that lets a node join a cluster that has no `cluster-secret`. A node has unlimited
+/// access, so the password is accepted only while it would also give a client all permissions.
 fn join_password(config: &Config, users: &Users) -> Option<String> {
     // Redis configurations set both directives. Prefer `requirepass`, so that an old password left in
     // `masterauth` does not open the bus.

@@ -16,7 +16,8 @@ use crate::platform;
 
 /// How long the outcome of a handover is awaited. The members abort a handover after half of this time.
 const TIMEOUT_MS: u64 = 2 * HANDOVER_MS_MAX;
-/// How long a refused proposal waits for the conflicting registry change to reach this member.
+/// After a proposal has been refused, this member waits at most this long for the registry change that caused
+/// the refusal, before it retries.
 const VIEW_MS_MAX: u64 = 1000;
 
 /// Why the master has not changed, as far as this member knows. Displays as the error reply of FAILOVER.
@@ -26,7 +27,7 @@ pub enum HandoverError {
     NotFormed,
     /// Another handover is under way.
     UnderWay,
-    /// An election is under way. It lasts for as long as no member with all writes answers.
+    /// An election is under way. It cannot finish until a member that holds all acknowledged writes answers.
     Electing,
     /// No handover is under way that could be aborted.
     NoneUnderWay,
@@ -98,7 +99,8 @@ fn is_at(node: &NodeView, (host, port): &(String, u16)) -> bool {
         && (address.port == *port || service_port == Some(*port))
 }
 
-/// The change that begins a handover to the replica at `target`, or else to the best one.
+/// Builds the registry change that begins a handover to the replica at `target`, or to the best replica if
+/// there is no target.
 fn beginning(view: &View, target: Option<&(String, u16)>) -> Result<Change, HandoverError> {
     let (_, shard_config) = shard_config_of_set(view)?;
     let answering = |id| view.node(id).filter(|node| node.liveness.health == Health::Fine);
@@ -141,7 +143,8 @@ pub async fn hand_over(
         if let Some(outcome) = platform::within_ms(timeout_ms, outcome(cluster, epoch, to)).await {
             return outcome;
         }
-        // If this fails, the promotion may have come first. The registry will show that.
+        // If the abort fails, the replica may already have been promoted. The registry will then show the new
+        // master.
         if abort(cluster, Some(epoch)).await.is_ok() {
             return Err(HandoverError::TimedOut);
         }

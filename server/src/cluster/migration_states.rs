@@ -40,7 +40,8 @@ pub struct StateChange {
 }
 
 impl StateChange {
-    /// The next change by a client whose previous change was `last`.
+    /// Describes a client's change to `migration_state`. `last` is the client's previous change, which is
+    /// used to count how many times in a row the client has set the same state.
     pub fn after(last: Option<Self>, migration_state: MigrationState) -> Self {
         Self {
             migration_state,
@@ -51,7 +52,8 @@ impl StateChange {
     }
 }
 
-/// A migration that this node has answered with OK.
+/// A slot migration whose request this node has already answered with OK, although the migration may not be
+/// complete yet.
 #[derive(Clone, Copy)]
 pub struct ExpectedMigration {
     slot: SlotId,

@@ -10,7 +10,7 @@ use holdfast_protocol::command_table::{CommandSpec, Flag};
 use crate::config::{Config, EndpointType};
 use crate::platform::sabotage::{self, Switch};
 
-/// What the route depends on besides the slot.
+/// The properties of a request, other than its slot, that determine which node may serve it.
 #[derive(Clone, Copy)]
 pub struct Request {
     /// The command only reads.
@@ -20,7 +20,8 @@ pub struct Request {
 }
 
 impl Request {
-    /// A command of a client, or of its script. `said_readonly`: the client has sent READONLY.
+    /// Describes a command that a client or its script has sent. `said_readonly` says whether the client has
+    /// sent READONLY.
     pub fn new(spec: &CommandSpec, said_readonly: bool) -> Self {
         Self {
             readonly_command: !spec.has(Flag::Write),
@@ -130,7 +131,8 @@ pub fn served_epoch(routes: &Routes) -> Option<Epoch> {
     }
 }
 
-/// What a member of a replica set does with a request on its own `port` while it does not serve as master.
+/// What a member of a replica set does with a request that arrives on its `port` (not on `service-port`)
+/// while the member does not serve as master.
 pub enum OnOwnPort {
     /// The member answers as a replica does.
     AsReplica,

@@ -129,7 +129,7 @@ impl From<ConfigError> for ConfigErrors {
     }
 }
 
-/// A line, or what is wrong with it.
+/// The lines that were read. Each entry is either a line, or the error for a line that could not be read.
 type Found = Vec<Result<Line, ConfigError>>;
 
 /// What is wrong with a line.
@@ -146,7 +146,7 @@ pub enum Problem {
     /// The directive cannot have this value.
     #[error("{0}; correct the value")]
     Value(String),
-    /// holdfast cannot do this.
+    /// holdfast does not support this value of the directive, for the given reason.
     #[error("not supported: {0}; remove the line")]
     Unsupported(&'static str),
     /// A quote is not closed, or text follows a closed quote directly.

@@ -3,9 +3,9 @@
 use crate::config::Config;
 use crate::platform;
 
-/// File descriptors reserved for the node itself: for the next segment of its log, for slot snapshots, and
-/// for the bus with all connections that may be in their handshake at once. A log that cannot open its next
-/// segment has failed for good.
+/// The number of file descriptors that are reserved for the node itself: for the next segment of its log, for
+/// slot snapshots, and for the cluster bus, including all connections that may be in their handshake at once.
+/// The reserve matters because the log fails permanently if it cannot open its next segment.
 pub const OWN_FILES: u64 = 512;
 
 /// File descriptors for `sentinel-port`: half of `maxclients`, on top of those for clients.

@@ -20,8 +20,9 @@ pub const SERVER_NAME: &str = "holdfast-server";
 /// What is shown in place of a password, as Redis does.
 pub const REDACTED: &[u8] = b"(redacted)";
 
-/// The environment variable with the process's id and its true arguments, if they have a password. Only the
-/// process's own user can read its environment, but every user can read its command line.
+/// The environment variable that holds the process id and the unredacted arguments, if the arguments contain
+/// a password. Only the process's own user can read its environment, but every user can read its command
+/// line.
 pub const ARGUMENTS: &str = "HOLDFAST_ARGUMENTS";
 
 /// The positions of a request's arguments that are passwords, or the names that go with them; ascending.
@@ -149,8 +150,8 @@ fn without_passwords(arguments: &[OsString]) -> Vec<OsString> {
     arguments.iter().map(shown).collect()
 }
 
-/// The options of a node that have an environment variable of their own. Its value is taken as it is, so a
-/// container's secret needs no quoting.
+/// Reads the options of a node that have their own environment variable. Each variable's value is used
+/// literally, so a container's secret needs no quoting.
 ///
 /// # Errors
 /// When a value is not valid UTF-8.

@@ -180,9 +180,9 @@ choice! {
 choice! {
     /// The format of log lines.
     LogFormat {
-        /// For people.
+        /// Plain text, for people to read.
         Text "text",
-        /// For machines.
+        /// JSON, for programs to parse.
         Json "json",
     }
 }
@@ -194,9 +194,9 @@ choice! {
         Debug "debug",
         /// The same as `notice`.
         Verbose "verbose",
-        /// What an operator wants to know.
+        /// Normal events, warnings and errors.
         Notice "notice",
-        /// What an operator must know.
+        /// Only warnings and errors.
         Warning "warning",
         /// Only the audit lines.
         Nothing "nothing",
@@ -250,9 +250,9 @@ choice! {
 choice! {
     /// Which clients on `tls-port` must show a certificate.
     TlsAuthClients {
-        /// None.
+        /// No client needs a certificate.
         No "no",
-        /// All.
+        /// Every client needs a certificate.
         Yes "yes",
         /// No client needs a certificate, but a certificate that a client presents must be valid.
         Optional "optional",
@@ -260,19 +260,19 @@ choice! {
 }
 
 choice! {
-    /// Which name in a client's certificate is that of its user.
+    /// Which name in a client's certificate is used as the name of its ACL user.
     CertificateUser {
         /// The common name of the certificate's subject.
         CommonName "CN",
         /// A URI among the certificate's subject alternative names.
         Uri "URI",
-        /// None.
+        /// Certificates are not used to log clients in.
         Off "off",
     }
 }
 
 choice! {
-    /// From where clients may do something that is dangerous.
+    /// Which clients may use a dangerous feature, such as DEBUG, depending on where they connect from.
     AllowedFrom {
         /// No client.
         No "no",

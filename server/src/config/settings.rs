@@ -116,7 +116,8 @@ impl Config {
         }
     }
 
-    /// The position of the log that a reply waits for when no other node must have the write.
+    /// How far a write must have progressed in this node's own log (written or synced) before its reply is
+    /// sent, if no replica has to receive the write.
     pub fn local_ack_level(&self) -> AckLevel {
         match self.appendfsync {
             AppendFsync::Always => AckLevel::Durable,

@@ -33,7 +33,7 @@ pub enum ValueKind {
     MemoryOrPercent,
     /// One of these names.
     OneOf(&'static [&'static str]),
-    /// Letters that stand for classes of messages about keys.
+    /// The letters of `notify-keyspace-events`, each of which stands for a class of keyspace notifications.
     KeyEvents,
     /// An IP address, or nothing.
     IpAddress,
@@ -148,7 +148,7 @@ impl ValueKind {
         }
     }
 
-    /// The lines that give this value when they are read again, each without the directive's name.
+    /// Returns the configuration lines that set this value, each without the directive's name.
     pub fn lines(self, value: &str) -> Vec<String> {
         match self {
             Self::OutputLimits => {

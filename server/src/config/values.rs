@@ -1,4 +1,4 @@
-//! The checked texts of all directives.
+//! Holds the validated value of every directive, as text.
 
 use super::directives::{DIRECTIVES, Directive, Secrecy, Status, find, stand_in};
 use super::file::Problem;
@@ -8,7 +8,7 @@ use super::value_kind::ValueKind;
 /// The directives whose value may be an offset from `port`, such as `+100`.
 const RELATIVE_PORTS: [&str; 4] = ["tls-port", "metrics-port", "service-port", "sentinel-port"];
 
-/// A text for every row of [`DIRECTIVES`].
+/// The value of every directive in [`DIRECTIVES`], as text.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Values {
     texts: Vec<String>,
@@ -29,7 +29,7 @@ impl Values {
         &self.texts[index]
     }
 
-    /// The typed configuration that these texts mean.
+    /// Converts these values into the typed configuration.
     pub fn config(&self) -> Config {
         let text = |name: &str| find(name).map_or("", |index| self.text(index));
         let ports = RELATIVE_PORTS.map(|name| {
@@ -92,7 +92,8 @@ impl Values {
         let stand_in = stand_in(words).map(|value| [value.to_owned()]);
         let (name, words) = words.split_first().ok_or(Problem::OptionExpected)?;
         let Some(index) = find(name) else {
-            // `--requirepass=…` has its value in the name.
+            // In `--requirepass=…` the value is part of the first word. Cut it off, so that the error does
+            // not show a password.
             let name = name.split('=').next().unwrap_or_default();
             return Err(Problem::Unknown { name: name.to_owned(), suggestion: similar(name) });
         };

@@ -14,7 +14,7 @@ use crate::client::key_events::Recorder;
 use crate::node::Node;
 use crate::platform;
 
-/// What is to be done in one slot.
+/// The pending delivery work for one slot: pops to undo, and tickets to settle.
 #[derive(Default)]
 pub struct SlotWork {
     /// Pops to undo.
@@ -25,8 +25,8 @@ pub struct SlotWork {
     pub returning: Vec<Ticket>,
 }
 
-/// Whether this node may change data on its own initiative now. After a handover the node waits for the
-/// moving sessions, because a change of a slot would abort their WATCH.
+/// Whether this node may now make changes that no client has requested. After a handover, the node first
+/// waits until the clients' sessions have moved to it, because a change of a slot would abort their WATCH.
 pub fn may_write(node: &Node) -> bool {
     node.may_expire()
         && node.pause.wait_if_held(true, platform::wall_clock_ms()).is_none()
@@ -60,7 +60,7 @@ fn change_slot(
         change(&mut data);
     }
     let has_changes = data.has_changes();
-    // After a failure the log keeps the error, and every write is answered with it.
+    // The error can be ignored here: the log remembers a failure, and answers every later write with it.
     if let Ok(lsn) = blocking::commit_and_serve(node, data, events.as_ref())
         && has_changes
         && let Err(error) = node.store.log().write_up_to(lsn)
@@ -83,7 +83,7 @@ pub fn undo_now(node: &Node, pop: &Pop) -> bool {
     let slot = SlotId::from_key(pop.key());
     let mut count = 0;
     change_slot(node, slot, &mut Scratch::default(), &|| node.lua.scripts.has_long_running(), |data| {
-        // After a refusal nothing has changed, which is what the caller is told.
+        // If the undo is refused, nothing has changed, so report that no element was put back.
         count = undo(node, data, pop).unwrap_or(0);
     });
     count > 0
@@ -99,7 +99,8 @@ impl SlotWork {
         node.deliveries.post(Fate::NotReceived, returning);
     }
 
-    /// Leaves in `self` the work that is refused, for example because the log's disk has no space for it.
+    /// Applies the work to the locked slot. Work that is refused, for example because the log's disk is full,
+    /// stays in `self`.
     fn change(&mut self, node: &Node, data: &mut LockedSlots<'_>) {
         self.received.retain(|ticket| data.settle(ticket).is_err());
         // The newest pop goes back first, so that the list has its old order.

@@ -14,8 +14,8 @@ const NOTICE_MS: u64 = 750;
 /// While a member is silent, receipts are not confirmed by the passing of time. This delay lasts at most this
 /// long, ms. Load balancers and clients close their connections earlier.
 const SILENCE_MS_MAX: u64 = 15_000;
-/// No client closes a connection that has been silent for less than this time, ms. A member that is only busy
-/// must not cause jobs to be repeated.
+/// A member counts as hanging only after it has been silent for this many milliseconds. No client gives up on
+/// a connection sooner, and a member that is only busy must not cause jobs to be delivered twice.
 const SILENCE_MS_MIN: u64 = 1000;
 
 /// Which events currently confirm the receipt of popped elements, besides the client's next request.
@@ -23,7 +23,7 @@ pub struct Confirmations {
     /// How long a client has to stay connected to confirm a receipt, ms. 0 means that time alone confirms
     /// nothing.
     pub after_ms: u64,
-    /// Whether a close does.
+    /// Whether an orderly close of the connection confirms a receipt.
     pub by_close: bool,
 }
 

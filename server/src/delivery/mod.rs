@@ -10,7 +10,7 @@
 //!
 //! One task does all of this for the node. The modules are in layer order, lowest first.
 
-/// Changes the data.
+/// Applies the outcomes to the lists: undoes pops, and deletes or returns elements in flight.
 mod apply;
 /// Decides whether the passing of time, or the close of a connection, confirms a receipt.
 mod doubts;
@@ -39,7 +39,8 @@ use crate::platform;
 /// Interval between two rounds while there is work, ms. A confirmed ticket waits at least this long for a pop
 /// that deletes its elements in the same record.
 const PERIOD_MS: u64 = 20;
-/// Interval between two renewals of the tickets that are held, and between two sweeps, ms.
+/// The interval, in ms, at which this node renews the tickets of its own clients, and looks for tickets that
+/// other nodes no longer renew.
 const RENEWAL_MS: u64 = 1000;
 /// A node that stops waits at most this long for its clients' receipts, ms.
 const STOP_MS_MAX: u64 = 1000;

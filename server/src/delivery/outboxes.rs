@@ -22,8 +22,8 @@ use crate::platform;
 const FRAME_BYTES: usize = 256 << 10;
 /// A connection is closed when it has had nothing to send for this long, ms.
 const IDLE_MS: u64 = 10_000;
-/// The pause after a failure, ms. A dead master's host refuses connections at once, and the unsent tickets
-/// would be retried immediately until another master is known.
+/// The pause after a failed send, in ms. The host of a dead master refuses connections at once, so without a
+/// pause this node would retry in a tight loop until another master is known.
 const RETRY_MS: u64 = 20;
 
 type Batch = Vec<(Fate, Ticket)>;
@@ -41,7 +41,8 @@ impl Outboxes {
         self.batches.entry(master).or_default().push((fate, ticket));
     }
 
-    /// Sends what was added. Each master has its own task, so that a silent one delays no other.
+    /// Sends the queued outcomes. Each master is served by its own task, so that an unresponsive master does
+    /// not delay the others.
     pub fn send(&mut self, node: &Arc<Node>) {
         self.tasks.retain(|_, task| !task.is_closed());
         for (master, batch) in std::mem::take(&mut self.batches) {

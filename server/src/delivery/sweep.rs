@@ -38,7 +38,7 @@ pub struct Sweeper {
     held: BTreeMap<ElementId, (u64, u64)>,
     /// For each element without a renewed ticket, the second in which the element was first seen.
     seen: BTreeMap<ElementId, u64>,
-    /// The processes that run.
+    /// The node processes that are currently running, by the numbers that tickets use for them.
     running: BTreeSet<u32>,
     /// The registry's version at the last complete sweep.
     swept_version: Option<u64>,
@@ -46,13 +46,15 @@ pub struct Sweeper {
 }
 
 impl Sweeper {
-    /// Whether a sweep is due: `is_next_second`, or the cluster has changed.
+    /// Returns whether it is time to look for tickets that were not renewed. That is the case if a new second
+    /// has begun (`is_next_second`), or if the cluster has changed.
     pub fn begin_round(&mut self, node: &Node, has_elements: bool, is_next_second: bool) -> bool {
         if is_next_second {
             self.seconds += 1;
             let oldest = self.seconds.saturating_sub(timeout_s(node));
             self.held.retain(|_, (_, second)| *second >= oldest);
-            // A node gets a new incarnation when it discards its data.
+            // Refresh the number that identifies this process in tickets, because the number changes when the
+            // node discards its data.
             node.deliveries.process.store(process_of(node.store.directory().identity().incarnation), Relaxed);
         }
         if !has_elements || !may_write(node) {

@@ -42,9 +42,10 @@ use crate::node::permission::{self, Place};
 use crate::scripting;
 
 const STATE: &[u8] = b":fill";
-/// A source has at most one stream for each slot, and the import has a few of its own.
+/// The maximum number of fields in the import's state. The state has one field for each input stream: a
+/// source has at most one stream per slot, and the import adds a few streams of its own.
 const FIELDS_MAX: usize = SLOT_COUNT as usize + 16;
-/// Most bytes of a field of the state, and of its value.
+/// The maximum length, in bytes, of a field's name and of its value in the import's state.
 const TEXT_BYTES_MAX: usize = 256 << 10;
 
 /// The state's fields.
@@ -108,7 +109,7 @@ fn delete_everything(data: &mut LockedSlots<'_>) -> Result<(), Refusal> {
     data.flush_all()
 }
 
-/// As [`under_locks`]; `work` gets the import's state.
+/// Runs `work` with the slots locked, as [`under_locks`] does, and passes it the import's state.
 fn change<T>(
     node: &Node,
     request: &LockedSlots<'_>,
@@ -206,9 +207,11 @@ fn change_phase(
 /// The commands of a batch, checked before any of them runs.
 #[derive(Default)]
 struct Batch<'c> {
-    /// HF.RESTORE and the FT commands have no such handler, because they need the node.
+    /// Each command with its database and its data handler. HF.RESTORE and the FT commands have no data
+    /// handler, because they need access to the node.
     calls: Vec<(DatabaseId, Call<'c>, Option<DataHandler>)>,
-    /// FUNCTION changes libraries in a group of records of its own, so it is alone in its batch.
+    /// The arguments of a FUNCTION command. FUNCTION commits its changes separately, so it must be the only
+    /// command in its batch.
     function: Option<Arguments<'c>>,
     slots: Vec<SlotId>,
 }
@@ -333,7 +336,8 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
     }
     // Returns `false` if the batch was already applied, and its answer was lost.
     let is_due = |state: &State| {
-        // After the switch the import may still advance a stream, to record that its hook has run.
+        // After the switch to this node, the import may still advance a stream without any commands. It does
+        // so to record that the `--on-switch` command has run.
         if !(commands.is_empty() && field(state, "phase") == b"switched" && field(state, "run") == *run_name)
         {
             check_run(state, run_name, commands.is_empty())?;

@@ -12,7 +12,7 @@ use crate::acl::lines::STORED_KEY;
 use crate::blocking;
 use crate::node::Node;
 
-/// The slots and names of all libraries of functions. All slots are held.
+/// Returns the slot and the name of every function library. The caller must have locked all slots.
 pub fn libraries(data: &mut LockedSlots<'_>) -> Vec<(SlotId, Vec<u8>)> {
     let mut found = Vec::new();
     data.select(DatabaseId::SYSTEM);
@@ -29,7 +29,8 @@ pub fn check_not_moving(data: &LockedSlots<'_>) -> CommandResult {
     if data.has_moving() { Err(CommandError::text("TRYAGAIN Slots are moving")) } else { Ok(()) }
 }
 
-/// Checks that a master which takes writes may become a target. All slots are held.
+/// Checks that a master which accepts writes may become the target of an import or a standby. The caller must
+/// have locked all slots.
 pub fn check_may_begin(node: &Node, data: &mut LockedSlots<'_>) -> CommandResult {
     if node.store.slots().key_count() > 0 || !libraries(data).is_empty() {
         return Err(CommandError::text(

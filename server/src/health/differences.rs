@@ -98,7 +98,8 @@ pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
     found
 }
 
-/// One problem for each kind of related cluster that any node has met.
+/// Returns one problem for each kind of related cluster that any node has come into contact with. A related
+/// cluster shares this cluster's history, for example because one was recovered from the other.
 pub fn related(nodes: &[Node]) -> Vec<Problem> {
     let all = || nodes.iter().flat_map(|node| &node.stats).map(|stats| &stats.safety);
     let mut kinds = BTreeMap::<&str, BTreeSet<&str>>::new();

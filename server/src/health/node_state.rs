@@ -62,7 +62,7 @@ pub struct Absence {
     pub seconds: Option<u64>,
 }
 
-/// A cause as a node has named it in INFO.
+/// The cause of a problem, as a node has reported it in INFO.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReportedCause {
     /// A cause that this version knows.
@@ -71,7 +71,7 @@ pub enum ReportedCause {
     Unknown(String),
 }
 
-/// Whether a replica replaces its master, which does not answer.
+/// Whether a replica will take over from its master, when that master does not answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Takeover {
     /// The replica is about to be elected.
@@ -240,7 +240,7 @@ impl fmt::Display for WriteStop {
     }
 }
 
-/// In `holdfast status --json`, a state is its text.
+/// `holdfast status --json` shows a state as its display text.
 impl Serialize for NodeState {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)

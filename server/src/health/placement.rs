@@ -16,7 +16,7 @@ impl Members<'_> {
         1 + self.replicas.len()
     }
 
-    /// The machines of all members but `left_out`.
+    /// The machines of all members except `left_out`.
     fn machines(&self, left_out: Option<&Node>) -> BTreeSet<&str> {
         let all = self.replicas.iter().chain([&self.master]);
         all.filter(|node| left_out.is_none_or(|out| out.id != node.id)).map(|node| &*node.machine).collect()
@@ -48,8 +48,8 @@ pub fn master_for<'n>(nodes: &'n [Node], new: &Node) -> Option<&'n Node> {
     })
 }
 
-/// The shards that have two copies on one machine although another machine has room, with the commands that
-/// separate them.
+/// Reports the shards that have two copies on one machine although another machine has room. Each problem
+/// includes the commands that move the copies apart.
 pub fn doubled(nodes: &[Node]) -> Vec<Problem> {
     // A node that refuses our password does not report its machine, so placement cannot be judged.
     if nodes.iter().any(|node| node.is_unchecked) {
@@ -60,7 +60,8 @@ pub fn doubled(nodes: &[Node]) -> Vec<Problem> {
     let masters = nodes.iter().filter(|node| node.is_alive && node.master.is_none());
     let mut problems: Vec<Problem> =
         masters.filter_map(|master| separate(&members(master, nodes), &shards)).collect();
-    // The commands for one shard may move a replica of the next one.
+    // The commands for the first shard may move a replica of a later shard, so the commands for the later
+    // shards would be out of date.
     for later in problems.iter_mut().skip(1) {
         later.remedy = vec!["run the commands above, then check again with holdfast status".to_owned()];
     }
@@ -114,7 +115,8 @@ pub fn indispensable(nodes: &[Node]) -> Vec<Problem> {
         })
     });
     let shards = shards(nodes);
-    // If moving a replica helps, `doubled` has the commands.
+    // Skip the shards that can be fixed by moving a replica, because `doubled` already reports them with the
+    // necessary commands.
     let on_one = |shard: &&Members<'_>| {
         shard.count() > 1 && shard.machines(None).len() == 1 && separate(shard, &shards).is_none()
     };

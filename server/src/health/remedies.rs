@@ -54,7 +54,8 @@ pub(super) fn for_state(node: &Node, nodes: &[Node]) -> Option<(String, String)>
         NodeState::Down(ReportedCause::Known(Cause::Minority)) if !do_most_voters_run(nodes) => {
             RESTORE_MAJORITY
         }
-        // A node that has just joined has not heard the voters yet, although they run.
+        // The node reports that it is in a minority although most voters are running. A node that has just
+        // joined may not have heard from the voters yet.
         NodeState::Down(ReportedCause::Known(Cause::Minority)) => CHECK_SECRET,
         NodeState::Down(_) | NodeState::SecretDiffers if nodes.iter().all(|node| node.is_alive) => {
             CHECK_SECRET

@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use super::node_state::NodeState;
 
-/// What `accept-loss` costs when a member was in sync until a power cut.
+/// Describes the data loss that an operator accepts with `accept-loss`, if a member was in sync until a power
+/// cut.
 pub const POWER_CUT_PRICE: &str =
     "lose about a second of writes, more on slow disks, from before the power cut";
 /// The field that a hanging node returns in place of its INFO.
@@ -14,7 +15,7 @@ pub const HANGS_FIELD: &str = "info_hangs";
 /// A node may name a problem itself, in a field of INFO: `problem_NAME:WHAT | REMEDY`. So a tool also reports
 /// the problems that only a later version knows.
 pub const PROBLEM_PREFIX: &str = "problem_";
-/// Separates the two parts of such a field.
+/// Separates the description from the remedy in a `problem_NAME` field of INFO.
 pub const BEFORE_REMEDY: &str = " | ";
 
 /// One node.
@@ -40,7 +41,7 @@ pub struct Node {
     pub slots: Vec<String>,
     /// Its shard's epoch.
     pub epoch: String,
-    /// It runs.
+    /// Whether the node is running.
     pub is_alive: bool,
     /// The node refuses the password. It is assumed to be running only because the queried node can reach it.
     #[serde(skip)]
@@ -58,7 +59,8 @@ pub struct Node {
     pub is_never_promoted: bool,
     /// The node is running, serves, and is in sync.
     pub is_well: bool,
-    /// Why no empty node replaces this node, or why this node joins no cluster (`cluster-auto-join`).
+    /// The reason why `cluster-auto-join` is stuck: either why no empty node replaces this node, or why this
+    /// empty node joins no cluster.
     #[serde(skip)]
     pub obstacle: Option<holdfast_cluster::Obstacle>,
     /// Its state.
@@ -78,11 +80,13 @@ pub struct Node {
     pub log_bytes: Option<u64>,
     /// What the writes of a master wait for.
     pub writes_wait_for: Option<String>,
-    /// The replica that has held up this master's writes for a second or more, as a sentence.
+    /// A sentence that names the replica or disk for which this master's writes have now been waiting for a
+    /// second or more.
     pub present_wait: Option<String>,
     /// The total time for which each replica, and the disk, has delayed this master's writes.
     pub past_waits: Option<String>,
-    /// Set if the node was in sync until a power cut, and its shard has not confirmed its log since.
+    /// Set if the node was in sync until a power cut, and its shard has not yet confirmed that the node's log
+    /// is complete.
     #[serde(skip)]
     pub after_power_cut: Option<AfterPowerCut>,
 }
@@ -167,18 +171,19 @@ pub struct Safety {
     /// stored.
     #[serde(rename = "edited_in_vain")]
     pub overridden_file_settings: Vec<String>,
-    /// Its files lack the valid password of a user.
+    /// Whether the node's configuration files lack the currently valid password of some user.
     pub passwords_differ: bool,
-    /// Its files have a retired password.
+    /// Whether the node's configuration files contain a password that has been retired.
     pub has_retired_password: bool,
-    /// It has `requirepass-previous`.
+    /// Whether `requirepass-previous` is set on the node.
     pub has_previous_password: bool,
     /// A digest of the permissions in its files; empty if stored users apply.
     #[serde(skip)]
     pub permissions: String,
-    /// It has `users-from-file`.
+    /// Whether `users-from-file` is set on the node.
     pub prefers_files: bool,
-    /// The nodes of related clusters that it has met, each as `RELATION@ADDRESS`.
+    /// The nodes of related clusters, such as a recovered copy of this cluster, that this node has come into
+    /// contact with. Each is written as `RELATION@ADDRESS`.
     pub related: Vec<String>,
     /// The address of the cluster that has superseded this one. Empty if there is none.
     pub recovered_at: String,
@@ -202,7 +207,7 @@ pub struct Safety {
     pub problems: Vec<(String, String)>,
 }
 
-/// A node's part in a pair of a source and its standby.
+/// A node's role and progress in a pair of clusters, which consists of a source and its standby.
 #[derive(Serialize, Default, Debug)]
 pub struct Standby {
     /// `standby`, `switching` or `fenced`; empty while it takes writes.
@@ -213,12 +218,13 @@ pub struct Standby {
     pub behind_ms: Option<u64>,
     /// At a standby: bytes of log that it lacked when it last heard the source.
     pub behind_bytes: u64,
-    /// At a standby: what its service reports.
+    /// At a standby: the problem that the standby service (`holdfast standby follow`) has reported, if any.
     pub trouble: String,
-    /// At a superseded node: the location of the writes that only this node has. Empty if there are none, and
-    /// `None` if that is not known.
+    /// At a node whose cluster was replaced by its standby: the location of the writes that never reached the
+    /// standby. Empty if there are none, and `None` if that is not known.
     pub unsent_writes: Option<String>,
-    /// At a promoted cluster: the old source, until that source is known to reject writes.
+    /// At a promoted standby: the address of the old source, for as long as that source may still accept
+    /// writes.
     pub unfenced_source: String,
     /// At a source: the cluster id of the standby that is furthest behind; empty without a standby.
     pub slowest: String,

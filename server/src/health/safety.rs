@@ -92,7 +92,8 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
         .collect()
 }
 
-/// What a replica set lacks for a failover, although its members are well.
+/// Reports what prevents a failover in a replica set even when all its members are healthy, for example too
+/// few members.
 fn of_replica_set(nodes: &[Node]) -> Vec<Problem> {
     let Some(master) = nodes.iter().find(|node| node.is_of_replica_set && !node.slots.is_empty()) else {
         return Vec::new();
@@ -201,7 +202,7 @@ fn disk(node: &Node) -> Found {
     let stats = node.stats.as_ref()?;
     let free = stats.disk_free_bytes?;
     let needed = stats.checkpoint_needs_bytes?;
-    // A node that takes no writes for this reason says so in its state.
+    // Skip a node that already rejects writes, because its state reports the full disk.
     (free < needed && !matches!(node.state, NodeState::TakesNoWrites(_))).then(|| {
         let what = format!(
             "its disk is nearly full: {} free, a checkpoint may need {}",
@@ -255,7 +256,8 @@ fn certificate(node: &Node, now_s: u64) -> Found {
 }
 
 fn secret(node: &Node) -> Found {
-    // A node that is down for this reason says so in its state.
+    // Check only healthy nodes, because the state of a node that is down already reports the differing
+    // secret.
     let refused = node.stats.as_ref().filter(|_| node.is_well)?.refused_nodes;
     (refused > 0).then(|| {
         let nodes = if refused == 1 { "a node".to_owned() } else { format!("{refused} nodes") };

@@ -1,5 +1,5 @@
-//! The problems of a standby and of its source, and a line about them. Only masters with slots count: their
-//! replicas have the same notes.
+//! Reports the problems of a standby cluster and of its source, and a summary line for `holdfast status`.
+//! Only masters with slots are checked, because their replicas hold the same standby state.
 
 use super::report::{Node, Standby, human_bytes};
 
@@ -59,7 +59,7 @@ pub fn backlog(node: &Node) -> Option<(String, String)> {
     ))
 }
 
-/// The alarm at a promoted cluster, and what to do.
+/// Reports that the old source of a promoted standby may still accept writes, and what to do.
 pub fn writable_source(node: &Node) -> Option<(String, String)> {
     let source = of(node).map(|own| &own.unfenced_source).filter(|source| !source.is_empty())?;
     let remedy = format!(

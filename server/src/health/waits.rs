@@ -32,15 +32,15 @@ pub fn are_own_fault(own: &Fields) -> bool {
     OWN_CAUSES.iter().any(|(cause, _)| is(own, "slow_writes_cause", cause))
 }
 
-/// The id of the only replica in sync, if the master has several.
+/// Returns the id of the only replica that is still in sync, if the master has several replicas.
 pub fn last_of_several(own: &Fields) -> Option<String> {
     let mut in_sync = replicas(own).filter(|replica| is(replica, "in_sync", "yes"));
     let id = in_sync.next()?.remove("id")?;
     (in_sync.next().is_none() && replicas(own).count() > 1 && !is(own, "write_ack", "local")).then_some(id)
 }
 
-/// The disk or the replica for which writes wait now. Of several replicas, the one that has been late for
-/// longest.
+/// Describes the disk or the replica for which writes are waiting now. If several replicas are late, the
+/// description names the one that has been late for the longest time.
 pub fn present(own: &Fields) -> Option<String> {
     if own.get("write_waits_for").is_some_and(|parts| parts.starts_with("own_disk"))
         && let Some(seconds) = shown_seconds(own, "log_running_fsync_ms")
@@ -64,7 +64,7 @@ pub fn present(own: &Fields) -> Option<String> {
     Some(format!("writes have waited {seconds} s for {}{last}", address(&late)?))
 }
 
-/// For how long each replica and the master's disk have held writes up in all.
+/// Describes for how long in total each replica, and the master's disk, has delayed writes.
 pub fn past(own: &Fields) -> Option<String> {
     let of = |wait: Fields| Some(format!("{} s for {}", shown_seconds(&wait, "waited_ms")?, address(&wait)?));
     let disk = shown_seconds(own, "waited_for_disk_ms").map(|seconds| format!("{seconds} s for its disk"));

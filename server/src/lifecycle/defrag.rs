@@ -1,5 +1,5 @@
-//! Decides when the keys are moved to newly allocated memory (`activedefrag`), and gives that work a share of
-//! the time.
+//! Decides when to defragment memory by moving keys to new allocations (`activedefrag`), and limits the time
+//! that this work takes.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -12,10 +12,10 @@ use crate::platform;
 
 /// Time between two measurements of the resident memory, while the data change.
 const LOOK_MS: u64 = 500;
-/// The process takes about this much besides its data.
+/// The approximate memory that the process needs in addition to its data.
 const OWN_BYTES: u64 = 32 << 20;
 
-/// The state between two turns.
+/// The state that defragmentation keeps between its time slices.
 #[derive(Default)]
 pub struct Defrag {
     pass: Option<DefragPass>,

@@ -21,7 +21,7 @@ const ASK_AGAIN_AFTER_REFUSAL_MS: u64 = 100;
 /// Also, the successor disconnects when it has become master, and this node may learn about the new master a
 /// moment later.
 const SUCCESSOR_AWAY_MS_MAX: u64 = 1000;
-/// When no client was redirected for this time, all clients know the new master.
+/// If no client has been redirected for this long, assume that all clients know the new master.
 const QUIET_MS: u64 = 300;
 /// The longest wait for clients to move. Some never learn of the new master.
 const REDIRECT_MS_MAX: u64 = 3000;
@@ -111,8 +111,8 @@ async fn redirect_clients(node: &Node, mut redirected: u64) {
 pub async fn take_last_checkpoint(node: &Node) {
     let failure = match node.checkpoint().await {
         Ok(Ok(())) => return,
-        // This is usual when the other members of the shard stop, too. If the disk is the reason, the stop
-        // reports that when it syncs the log.
+        // These errors are normal when the other members of the shard are stopping, too. If a faulty disk is
+        // the cause, the shutdown reports that later, when it syncs the log.
         Ok(Err(why @ (PassError::LogNotSafe { .. } | PassError::MasterChanges | PassError::Incomplete))) => {
             tracing::info!(%why, "skipping the checkpoint at shutdown; the next start will replay more of the log");
             return;

@@ -35,10 +35,11 @@ const EXPIRY_BEHIND_REST_MS: u64 = 25;
 const BUILDING_REST_MS: u64 = 2;
 /// How often `scrub-rate` is checked while there is nothing to do.
 const SCRUB_PERIOD_MS: u64 = 1000;
-/// Least pause after a pass of the scrub through all log and slot snapshots.
+/// The minimum pause after the scrub, which verifies the files on disk, has read the whole log and all slot
+/// snapshots.
 const SCRUB_PAUSE_MS: u64 = 10_000;
-/// Passes of the scrub begin no more often than if each had this many bytes to read, which is once in 17
-/// minutes at the default rate. Otherwise a small node would read the same files all day.
+/// The time between the starts of two scrub passes is at least the time needed to read this many bytes, which
+/// is 17 minutes at the default rate. Otherwise a node with little data would read the same files all day.
 const SCRUB_PASS_BYTES: u64 = 10 << 30;
 
 /// Deletes expired keys slot by slot, for a limited share of the time. Runs on a thread of its own,
@@ -78,7 +79,8 @@ pub async fn expire_keys(node: Arc<Node>) {
     }
 }
 
-/// Goes through `slots` until all were seen or the time is used up. Returns the last slot that had its turn.
+/// Deletes expired keys in `slots`, until all slots have been visited or the time budget is used up. Returns
+/// the last slot that was visited.
 fn expire_for_a_while(node: &Node, turn: &TurnState, scratch: &mut Scratch, slots: &[SlotId]) -> SlotId {
     let deadline_us = platform::monotonic_us() + EXPIRY_BUDGET_US;
     turn.begin();
@@ -124,7 +126,8 @@ pub async fn once_a_second(node: Arc<Node>) {
         node.keep_log_for_standbys();
         node.save_standby_role();
         crate::follow::standby::follow_registry(&node);
-        // The clients of a busy worker only seem idle or slow: it has not read their requests yet.
+        // While a worker is busy, its clients may seem idle or slow only because the worker has not read
+        // their requests yet. They must not be disconnected for that.
         let is_busy = node.lua.scripts.longest_running_ms(now_ms) > 500
             || node.service.worker_beats.is_any_busy(now_ms);
         if !std::mem::replace(&mut was_busy, is_busy) && !is_busy {
@@ -175,8 +178,9 @@ pub async fn watch_files(node: Arc<Node>) {
             }
         };
         repeats = if found == before { repeats + 1 } else { 0 };
-        // If a cleanup job deletes the files on all machines, the replicas fail first. The master then stays
-        // master, so that a backup can be taken from it.
+        // A master waits for more repeated findings than a replica. If a cleanup job deletes the files on all
+        // machines, the replicas therefore fail first, and the master stays master, so that a backup can be
+        // taken from it.
         let is_certain = repeats >= if node.is_replica() || node.cluster.is_none() { 1 } else { 3 };
         match &found {
             Some(MissingFile::Vital(path)) if is_certain => return node.store.log().note_deleted(path),

@@ -11,25 +11,27 @@ use crate::platform;
 use crate::replica_set::service::announce_long_script;
 use crate::scripting::kill;
 
-/// Time between two looks.
+/// The time between two checks.
 const PERIOD_MS: u64 = 100;
-/// A handover or a stop does not wait for a script that has run for this long, and that has earned as much
-/// extra time by touching data.
+/// A handover or a shutdown ends a script instead of waiting for it if two conditions hold: the script has
+/// run for this long, and its time limit has been extended by at least as much because of the data that it
+/// touches.
 const AWAITED_MS_MAX: u64 = 1000;
 
 /// Runs as long as the node does.
 pub async fn watch(node: Arc<Node>, workers: Arc<Workers>) {
     let mut unapplied = None;
     let mut applying = None;
-    // When the announced script began, and the tasks that announce it.
+    // The start time of the long script that this node is reporting to the other members, and the tasks that
+    // send these reports.
     let mut announced = None;
     loop {
         platform::sleep_ms(PERIOD_MS).await;
         let written = node.store.log().positions().written_lsn();
         let before =
             std::mem::replace(&mut unapplied, Some(node.store.applied_lsn()).filter(|lsn| *lsn < written));
-        // Readers of these slots must not block their workers, which also forward the clients of
-        // `service-port`.
+        // A client that reads the slots which the replica is still updating must not block its worker thread,
+        // because that thread also forwards the clients of `service-port`.
         applying = (before.is_some() && before == unapplied)
             .then(|| applying.take().unwrap_or_else(|| node.lua.scripts.begin_long_work()));
 

@@ -108,9 +108,10 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     if snapshot.service_port != 0 {
         tokio::task::spawn_local(listener::accept_on_service_port(node.clone(), None, workers.clone()));
     }
-    // The founder of a replica set is alone at first, so it can raise the format level. The founder of a
-    // sharded cluster could not check its members, because simulated nodes send no stats, and it would stay
-    // at an older level than a replica set in the same simulation.
+    // The first node of a replica set is alone at first, so it can raise the format level. By default the
+    // first node of a sharded cluster does not follow the format level: simulated nodes send no stats, so it
+    // could not check its members, and would stay at an older level than a replica set in the same
+    // simulation.
     if snapshot.service_port != 0 || SHARDS_FOLLOW_FORMAT_LEVEL.get() {
         tokio::task::spawn_local(crate::node::upgrade::follow(node.clone()));
     }
@@ -129,7 +130,8 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     stopped
 }
 
-/// Does the work of the archive thread. Short intervals and small sizes make its events frequent.
+/// Does the work of the archive thread. It uses short intervals and small sizes, so that a simulation
+/// exercises the archive often.
 async fn archive(node: Arc<Node>, objects: Arc<dyn Objects>) {
     let mut uploader = Uploader::new(objects);
     let mut report = Report { has_begun: true, ..Report::default() };
@@ -161,7 +163,7 @@ fn workers_hang() -> bool {
     world().is_some_and(|world| world.workers_hang())
 }
 
-/// Runs the node's worker, which stands still as long as the simulation says that it hangs.
+/// Runs the node's worker, and suspends it for as long as the simulation makes it hang.
 async fn run_worker(node: Arc<Node>, accepted: UnboundedReceiver<Offer>) {
     let mut work = Box::pin(worker_loop::run(node.clone(), accepted, false));
     loop {

@@ -46,7 +46,7 @@ use crate::replica_set::{sentinel, service};
 
 /// The number of connections from other nodes that may wait to be accepted.
 const BUS_BACKLOG: i32 = 511;
-/// The port of the systemd unit in the guides.
+/// The port that the guides use for the systemd unit (`holdfast@7000`).
 const UNIT_PORT: u16 = 7000;
 
 /// Entry point of `holdfast server`. `arguments` excludes the program and the subcommand.
@@ -104,7 +104,8 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     };
     let config = SharedConfig::load(source.as_ref(), &options).map_err(|error| error.to_string())?;
     let snapshot = config.snapshot().clone();
-    // The systemd unit gives the port as an option, so the default says nothing about the node.
+    // The systemd unit passes the port as an option. So if the file has no port, checking it with the default
+    // port would not show how the node really starts.
     let lacks_port = only_checks && config.configured_value("port").is_none();
     if lacks_port && snapshot.port == snapshot.service_port {
         Config { port: UNIT_PORT, ..Config::clone(&snapshot) }.check_replica_set().inspect(|()| {
@@ -152,7 +153,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     let (store, restart) = open_store(&snapshot, &bus_settings::bus_secrets(&config, &users), &certificates)
         .map_err(|error| refusal_text(&snapshot, &error))?;
     if let Some(why) = &restart.recovery.torn {
-        // Usual after a crash: log files are recycled, so old records follow the new ones.
+        // Such bytes are normal after a crash: log files are reused, so old records follow the new ones.
         tracing::info!(
             end_lsn = restart.recovery.end.0,
             durable_lsn = restart.recovery.durable_lsn.0,
@@ -344,7 +345,7 @@ fn write_pidfile(config: &Config) -> Result<Option<String>, String> {
     }
 }
 
-/// Lets a node without a cluster serve. A new node begins with the newest formats.
+/// Starts serving on a node without a cluster. A new node uses the newest storage formats from the beginning.
 pub(super) fn start_standalone(store: &Arc<Store>) -> Result<Arc<Standalone>, String> {
     if store.directory().is_new() {
         store.use_format_level(FormatLevel::newest()).map_err(|error| error.to_string())?;

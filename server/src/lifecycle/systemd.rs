@@ -67,7 +67,7 @@ pub async fn notify_when_ready(node: Arc<Node>) {
     }
 }
 
-/// Shows that one thread makes progress.
+/// The heartbeat by which one thread shows the watchdog that it is making progress.
 #[derive(Clone)]
 pub struct ThreadHeartbeat {
     progress_ms: Arc<AtomicU64>,
@@ -156,7 +156,7 @@ impl Finding {
 pub struct Watchdog {
     interval: Option<Duration>,
     threads: Vec<WatchedThread>,
-    /// The work that was last seen to take long, and when.
+    /// A description of the last long-running work that the watchdog has seen, and the time when it was seen.
     last_busy: Option<(String, u64)>,
 }
 
@@ -192,8 +192,8 @@ impl Watchdog {
         let mut last = Finding::Well;
         let mut used_seconds = 0.0;
         loop {
-            // A replica applies long records on a thread that is not watched. An idle node uses much less
-            // time.
+            // A replica applies long records on a thread that the watchdog does not watch, so detect that
+            // work from the CPU time of the whole process. An idle node uses much less CPU time.
             let (system, user) = platform::cpu_seconds();
             let lately = system + user - std::mem::replace(&mut used_seconds, system + user);
             if node.lua.scripts.has_long_running()
@@ -201,8 +201,8 @@ impl Watchdog {
             {
                 self.last_busy = Some(("a script or a record".to_owned(), now_ms()));
             }
-            // A long group is written in pieces. The disk does not count as hanging as long as each piece
-            // takes less than the interval.
+            // The records of a large transaction are written to the log in several pieces. The disk does not
+            // count as hanging as long as each piece takes less than the watchdog's interval.
             let log = node.store.log();
             if log.is_writing_long_group() && u128::from(log.busy_ms()) < interval.as_millis() {
                 self.last_busy = Some(("a long write of the log".to_owned(), now_ms()));

@@ -21,9 +21,9 @@ use crate::replica_set::service::{self, Links};
 use crate::request::RunScratch;
 use crate::request::reply_gate::ReplyGate;
 
-/// Runs a worker until the node shuts down, which closes `offers`. The spare worker starts only when it is
-/// offered its first connection, so that it costs nothing until then and gets none of the tasks that only one
-/// worker does.
+/// Runs a worker until the node shuts down, which closes `offers`. A spare worker (`is_spare`) starts only
+/// when it is offered its first connection. So it costs nothing until then, and is never given a task that
+/// just one of the workers runs.
 pub async fn run(node: Arc<Node>, mut offers: UnboundedReceiver<Offer>, is_spare: bool) {
     let mut first = if is_spare { offers.recv().await } else { None };
     node.stats.first_worker.get_or_init(platform::ThreadId::current);

@@ -17,7 +17,8 @@ use tracing_subscriber::fmt::MakeWriter;
 /// them by changing the level.
 pub const AUDIT: &str = "audit";
 
-/// How long a caller waits for its line. After one timeout, callers skip the wait until the queue is empty.
+/// How long a thread that logs a line waits for the line to be written. After one timeout, no thread waits
+/// until the queue is empty again.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 /// How long the end of the process waits for the last lines.
 const FINISH_MAX: Duration = Duration::from_secs(5);
@@ -113,7 +114,8 @@ impl MakeWriter<'_> for Output {
         // A client must not be able to hide its audit lines in a flood of other lines. Audit warnings are
         // excluded, because they are refusals, which any unauthenticated client can cause.
         let is_audit = event.target() == AUDIT && *event.level() == Level::INFO;
-        // After a panic the process ends at once.
+        // A panicking thread must wait until its line is written, because the process ends immediately after
+        // a panic.
         Self { is_needed: is_audit || std::thread::panicking(), ..self.clone() }
     }
 }

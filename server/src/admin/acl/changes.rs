@@ -52,8 +52,8 @@ pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments
                 User::new(&name, has_all_channels)
             }
             Some(text) => User::from_text(&name, text).map_err(CommandError::err)?,
-            // Storing rules for `default` now would either revoke the previous password at once, or keep it
-            // valid for ever.
+            // Refuse this change while `requirepass-previous` is set. Storing rules for `default` now would
+            // either revoke the previous password at once, or keep it valid forever.
             None if name == DEFAULT
                 && !config.requirepass_previous.is_empty()
                 && !rules.iter().any(|rule| rule.eq_ignore_ascii_case(b"resetpass")) =>
@@ -104,8 +104,8 @@ pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             .map_err(CommandError::err)?;
         let mut rules = read.map_err(|why| CommandError::err(format!("{why}. No user was changed")))?;
         let is_open = |text: &String| text.split(' ').any(|rule| rule == "nopass");
-        // Redis writes a line for `default` without a password by itself, and such a line must not disable
-        // `requirepass`.
+        // Redis automatically writes a line for `default` without a password into ACL files. Such a line must
+        // not disable `requirepass`.
         if let Some(text) = rules.get_mut(DEFAULT).filter(|text| is_open(text) && !requirepass.is_empty()) {
             *text = node.users.without_retired(DEFAULT, text.clone());
         }

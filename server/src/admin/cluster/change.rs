@@ -54,7 +54,8 @@ pub fn change(
             propose(handle, Change::FlushSlots { node: me })
         }
         (b"set-config-epoch", [epoch]) => match integer(epoch) {
-            // A higher epoch would put fencing tokens above 2^53.
+            // Fencing tokens are derived from the epoch. A higher epoch would make them exceed 2^53, the
+            // largest integer that a double represents exactly.
             Ok(epoch @ 0..=0x10_0000) => {
                 propose(handle, Change::SetConfigEpoch { node: me, epoch: Epoch(epoch as u64) })
             }

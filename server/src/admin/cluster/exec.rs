@@ -25,8 +25,8 @@ enum Part {
     Pending(Pin<Box<dyn Future<Output = Vec<u8>>>>),
 }
 
-/// The subcommands that such a transaction may contain. Others read keys, or would have to read them after
-/// the commands before them have been decided.
+/// The CLUSTER subcommands that a transaction of only CLUSTER commands may contain. The other subcommands are
+/// excluded because they read keys, possibly after the metadata group has decided on the earlier commands.
 const ALLOWED: [&str; 7] =
     ["addslots", "addslotsrange", "delslots", "delslotsrange", "setslot", "bumpepoch", "set-config-epoch"];
 

@@ -351,8 +351,9 @@ pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) ->
     })
 }
 
-/// CLUSTER NODES. Waits briefly for the migrations that this node has answered with OK, so that a tool
-/// started right after a reshard finds all masters in agreement.
+/// CLUSTER NODES. Before it replies, it waits briefly until the migrations that this node has already
+/// answered with OK are complete. So a tool that is started right after a reshard sees the same slot owners
+/// on all masters.
 pub fn nodes_after_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> Next {
     const LOOK_AGAIN_MS: u64 = 2;
     let mut expected =

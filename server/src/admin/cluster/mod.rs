@@ -64,7 +64,8 @@ pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"help", []) => help::reply(reply, arguments),
         (b"getslotmigrations", []) => migrations::get_slot_migrations(&handle, reply),
         (b"cancelslotmigrations", []) => return migrations::cancel_slot_migrations(context, handle),
-        // The registry would refuse the migration only at its end, after the keys have been copied.
+        // Refuse a migration right away if this is not a sharded cluster. The registry would refuse it, too,
+        // but only after all keys have been copied.
         (b"migration" | b"migrateslots" | b"setslot", _) if !context.node.is_sharded() => {
             return Err(CommandError::Text(Refusal::ReplicaSetKeepsSlots.to_string().into()));
         }

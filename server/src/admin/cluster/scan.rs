@@ -35,8 +35,9 @@ impl Position {
         Self { slot, inner: 0 }
     }
 
-    /// `None` at the beginning of a scan. If the slot has moved, or its node was replaced or restarted, the
-    /// position within the slot means nothing here, and the slot is scanned again.
+    /// Parses a cursor. Returns `None` for the cursor that begins a scan. If the slot has moved, or its node
+    /// was replaced or restarted, the cursor's position within the slot is invalid on this node, so the slot
+    /// is scanned again from its start.
     fn from_cursor(cursor: &[u8]) -> CommandResult<Option<Self>> {
         if cursor == FIRST_CURSOR.as_bytes() {
             return Ok(None);
@@ -86,7 +87,8 @@ impl<'a> Query<'a> {
         Ok(Self { from, named, matching: options.pattern.and_then(glob::only_slot), options })
     }
 
-    /// Adds the next keys to the page. Returns where the scan goes on; `None` at its end.
+    /// Adds the next keys to the reply's page. Returns the position at which the scan continues, or `None` if
+    /// the scan is complete.
     fn next_page(
         &self,
         data: &LockedSlots<'_>,

@@ -114,7 +114,8 @@ struct Migration {
     /// The database of the keys on this node.
     database: DatabaseId,
     entries: Vec<KeyToSend>,
-    /// The log position that the payloads reflect: the LSN, and the reply period in which they were read.
+    /// The log position at which the payloads were read. The log must be committed up to this position before
+    /// they are sent.
     shown: ReplyPoint,
     /// Bytes of all payloads when they were made.
     bytes: usize,
@@ -125,8 +126,8 @@ struct Migration {
 impl Drop for Migration {
     fn drop(&mut self) {
         if !self.is_finished && !self.request.copies {
-            // The client has disconnected. Keys that the other server has taken are deleted here, so that
-            // they do not exist twice.
+            // The client has disconnected before MIGRATE finished. Delete the keys that the target server has
+            // already accepted, so that they do not exist on both servers.
             let mut scratch = Scratch::default();
             for entry in self.entries.iter().filter(|entry| entry.is_taken) {
                 if let Err(error) = self.delete(entry, &mut scratch) {
@@ -204,7 +205,8 @@ pub fn command(
         let sent = migration.send().await;
         migration.finish(sent)
     });
-    // MIGRATE must not outlive its client, because the client chooses its timeout.
+    // Cancel the MIGRATE if its client disconnects. The client chooses the timeout, so the migration could
+    // otherwise hold resources for a very long time.
     Ok(next.ending_with_client())
 }
 
@@ -281,8 +283,9 @@ impl Migration {
         refused
     }
 
-    /// Waits until the log is committed up to the position at which the payloads were read. Another server
-    /// may only see what this node's own clients may see, not a change that a failover could take back.
+    /// Waits until the log is committed up to the position at which the payloads were read. The target server
+    /// must not receive a change that a failover could still undo, just as this node's own clients do not see
+    /// such a change.
     async fn until_acknowledged(&self) -> CommandResult {
         const CHECK_PERIOD_MS: u64 = 1;
         let log = self.node.store.log();

@@ -9,9 +9,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::platform::{self, TcpStream};
 
-/// The longest line of a reply. Redis sends no longer ones.
+/// The maximum length of a line in the target's reply. Redis never sends a longer line.
 const LINE_BYTES_MAX: usize = 64 << 10;
-/// Bytes that must be sent within one timeout.
+/// Requests are written in chunks of this many bytes, and the timeout applies to each chunk separately.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// The address of the other server.
@@ -35,7 +35,7 @@ impl Address {
 pub struct Target {
     stream: TcpStream,
     timeout_ms: u64,
-    /// A long argument keeps its own buffer, so that it is not copied.
+    /// The buffers that wait to be sent. A long argument stays in its own buffer, so that it is not copied.
     unsent: Vec<Vec<u8>>,
     unread: Vec<u8>,
 }

@@ -22,7 +22,7 @@ use crate::client::clients::ClientInfo;
 /// Once a frame has this many bytes, no further message is added to it.
 const FRAME_BYTES: usize = 256 << 10;
 
-/// The messages of all channels that wait for their link.
+/// The messages of all channels that are waiting to be sent on one link between two members.
 #[derive(Default)]
 pub struct Outbox {
     frames: RefCell<VecDeque<Vec<u8>>>,
@@ -31,8 +31,8 @@ pub struct Outbox {
     filled: Notify,
     /// On the master: whether the other member is in the in-sync set.
     in_sync: Option<Arc<AtomicBool>>,
-    /// A pop was undone because the member did not answer a probe, and the member has answered no probe
-    /// since.
+    /// Whether the other member seems to be unresponsive: a pop was undone because the member did not answer
+    /// a liveness probe, and the member has not answered any probe since.
     is_silent: Cell<bool>,
 }
 
@@ -69,16 +69,16 @@ impl Outbox {
     }
 }
 
-/// Why no more data come on a channel.
+/// The reason why a channel will receive no more data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Last {
-    /// [`Kind::End`]
+    /// The client has closed its side of the connection ([`Kind::End`]).
     End,
-    /// [`Kind::Recall`]
+    /// The forwarding member has asked for the session back ([`Kind::Recall`]).
     Recall,
-    /// [`Kind::Return`], with its body.
+    /// The master has returned the session ([`Kind::Return`]). The value is the body of that message.
     Return(Bytes),
-    /// [`Kind::Close`], or the link has broken.
+    /// The connection has ended ([`Kind::Close`]), or the link has broken.
     Close,
 }
 
@@ -103,7 +103,8 @@ pub struct Channel {
 /// Data that have arrived, and are not taken yet.
 #[derive(Default)]
 struct Received {
-    /// The oldest bytes, if they make up most of a long frame. They are not copied out of the frame.
+    /// The oldest received bytes, if they make up most of a long frame. They refer to the frame's buffer,
+    /// which avoids a copy.
     in_frame: Bytes,
     copied: VecDeque<u8>,
 }
@@ -114,7 +115,8 @@ impl Received {
     }
 
     fn push(&mut self, bytes: &[u8], frame: &Bytes) {
-        // A slow client keeps at most one frame in memory, and an unauthenticated client keeps none.
+        // Keep a reference to the frame only for a large chunk, and only if nothing else is buffered. So a
+        // slow client holds at most one frame in memory, and an unauthenticated client holds none.
         if self.len() == 0 && bytes.len() > CREDIT_BYTES.max(frame.len() / 2) {
             self.in_frame = frame.slice_ref(bytes);
         } else {
@@ -143,9 +145,10 @@ impl Received {
 
 struct State {
     received: Received,
-    /// Bytes consumed here for which no credit has been sent back yet.
+    /// The number of bytes that this side has consumed, and for which it has not yet sent a flow-control
+    /// credit to the other side.
     taken: usize,
-    /// Bytes that may be sent.
+    /// The number of bytes that this side may still send before it needs another flow-control credit.
     credit: usize,
     is_widened: bool,
     /// `probing` is the end of the released output at the time when the unanswered [`Kind::Probe`] was sent.
@@ -248,8 +251,8 @@ impl Channel {
         state.wake();
     }
 
-    /// Records that `ms` have passed. Returns roughly how long a pop has waited for the answer to a
-    /// [`Kind::Probe`].
+    /// Adds `ms` to the age of the unanswered [`Kind::Probe`]. Returns roughly how long a pop's reply has
+    /// been held back for the answer to that probe.
     pub fn age_probe(&self, ms: u64) -> Option<u64> {
         let mut state = self.state.borrow_mut();
         *state.probing_ms.as_mut()? += ms;
@@ -286,8 +289,8 @@ impl Channel {
 
     // ---- for the client's task ----
 
-    /// On the master: opens the full window in both directions. Until then a client gets little memory on
-    /// either member, because it may be unauthenticated.
+    /// On the master: raises the flow-control window to its full size in both directions. Until this call the
+    /// window is small, so that an unauthenticated client can use only little memory on either member.
     pub fn widen(&self) {
         let mut state = self.state.borrow_mut();
         if !std::mem::replace(&mut state.is_widened, true) {

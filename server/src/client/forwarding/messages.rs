@@ -21,7 +21,8 @@ pub const HEADER_BYTES: usize = 13;
 /// The flow-control window after login: bytes that one side of a channel may send ahead of what the other has
 /// consumed.
 pub const WINDOW_BYTES: usize = 256 << 10;
-/// Bytes that one [`Kind::Credit`] stands for. Each side of a new channel starts with one credit.
+/// The number of bytes that one [`Kind::Credit`] allows the other side to send. Each side of a new channel
+/// starts with one credit.
 pub const CREDIT_BYTES: usize = WINDOW_BYTES / 8;
 
 /// The type of a message.
@@ -32,7 +33,7 @@ pub enum Kind {
     Open = 1,
     /// Bytes from the client, or for the client.
     Data = 2,
-    /// The receiver has room for [`CREDIT_BYTES`] more.
+    /// Flow control: the sender of this message has room for [`CREDIT_BYTES`] more bytes.
     Credit = 3,
     /// To the master: the client has closed its side.
     End = 4,
@@ -64,7 +65,8 @@ pub enum Kind {
     /// From the master: the data sent so far complete a reply that contains elements in flight. The body is
     /// the `Ticket` of these elements.
     Ticket = 15,
-    /// To a master, from any node: the body is a `Fate` and a `Ticket`.
+    /// To a master, from any node: reports whether a client has received the popped elements of a ticket. The
+    /// body is a `Fate` and a `Ticket`.
     Fate = 16,
     /// From the master: a check that the member is alive. The master holds popped elements back until the
     /// member has echoed this message.
@@ -82,9 +84,10 @@ pub enum Kind {
 pub struct Message<'a> {
     /// Its type.
     pub kind: Kind,
-    /// The number that the forwarding member has given the channel; 0 for messages about no client.
+    /// The number that the forwarding member has given the channel. It is 0 for messages that do not concern
+    /// a particular client.
     pub channel: u64,
-    /// Shorter than 4 GiB.
+    /// The message's body, which is shorter than 4 GiB.
     pub body: &'a [u8],
 }
 
@@ -133,7 +136,7 @@ impl<'a> Message<'a> {
     }
 }
 
-/// A client whose session the master is to host.
+/// The body of [`Kind::Open`], which describes a forwarded client whose session the master is asked to host.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Opening {
     /// Its CLIENT ID.
@@ -148,7 +151,7 @@ pub struct Opening {
     pub epoch: u64,
     /// How its session begins.
     pub start: Start,
-    /// The number by which tickets identify the forwarding process.
+    /// The number by which the tickets for popped elements identify the process of the forwarding member.
     #[serde(default)]
     pub holder: u32,
 }
@@ -173,32 +176,33 @@ pub struct Carried {
     pub unread: Vec<u8>,
 }
 
-/// A session between two commands.
+/// The state of a client's session while it moves to another master. The state is captured between two
+/// commands.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct MovedSession {
     /// The epoch of the master that the session has left.
     pub epoch: u64,
     /// The client's login, or `None` if the client has not logged in.
     pub login: Option<MovedLogin>,
-    /// It speaks RESP3.
+    /// Whether the client uses RESP3.
     pub is_resp3: bool,
-    /// SELECT
+    /// The database that the client has chosen with SELECT.
     pub database: u8,
-    /// CLIENT SETNAME
+    /// The name that the client has set with CLIENT SETNAME.
     pub name: ByteBuf,
     /// CLIENT SETINFO: name and version.
     pub library: (ByteBuf, ByteBuf),
-    /// CLIENT REPLY: 0 on, 1 off, 2 skip the next, 3 skip the present one.
+    /// The mode of CLIENT REPLY: 0 for ON, 1 for OFF, 2 to skip the next reply, 3 to skip the current reply.
     pub reply_mode: u8,
-    /// CLIENT NO-TOUCH
+    /// Whether CLIENT NO-TOUCH is on.
     pub no_touch: bool,
-    /// CLIENT NO-EVICT
+    /// Whether CLIENT NO-EVICT is on.
     pub no_evict: bool,
     /// Its open MULTI.
     pub transaction: Option<MovedTransaction>,
     /// A watched key has changed.
     pub has_watched_key_changed: bool,
-    /// Channels, patterns, shard channels.
+    /// The client's subscriptions, in this order: channels, patterns and shard channels.
     pub subscriptions: [Vec<ByteBuf>; 3],
     /// Set if the first request in `Carried::unread` was blocked when the session moved.
     pub blocked: Option<MovedWait>,
@@ -207,12 +211,12 @@ pub struct MovedSession {
     pub observed: Option<MovedObservations>,
 }
 
-/// WATCH, CLIENT TRACKING and MONITOR.
+/// The state of a moving client's WATCH, CLIENT TRACKING and MONITOR.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct MovedObservations {
     /// Each watched key, with its database and the slot sequence up to which the key was watched.
     pub watched: Vec<(u8, ByteBuf, u64)>,
-    /// `None`: the client has no cache.
+    /// The client's CLIENT TRACKING options, or `None` if tracking is off.
     pub tracking: Option<MovedTracking>,
     /// The client receives another client's invalidations (CLIENT TRACKING … REDIRECT).
     pub is_redirect_target: bool,
@@ -220,16 +224,16 @@ pub struct MovedObservations {
     pub is_monitor: bool,
 }
 
-/// CLIENT TRACKING
+/// The CLIENT TRACKING options of a moving client.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MovedTracking {
     /// The tracking mode: 0 for the keys that the client reads, 1 for OPTIN, 2 for OPTOUT, 3 for BCAST.
     pub mode: u8,
-    /// NOLOOP
+    /// Whether the option NOLOOP is set.
     pub no_loop: bool,
-    /// REDIRECT
+    /// The id of the client that gets the invalidations (REDIRECT).
     pub redirect: Option<u64>,
-    /// PREFIX
+    /// The key prefixes that the client tracks (PREFIX).
     pub prefixes: Vec<ByteBuf>,
     /// CLIENT CACHING applies to the next request.
     pub is_caching_set: bool,
@@ -250,7 +254,7 @@ pub struct MovedLogin {
 pub struct MovedTransaction {
     /// The arguments of each queued command.
     pub queue: Vec<Vec<ByteBuf>>,
-    /// A command was refused.
+    /// Whether a command was refused while it was being queued, so that EXEC will fail.
     pub failed: bool,
     /// The database that the last queued SELECT names.
     pub selected: Option<u8>,
@@ -270,7 +274,7 @@ pub struct MovedWait {
 /// The last message of a master during a handover. The master runs no command after sending it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Handover {
-    /// Its epoch.
+    /// The epoch of the master that is handing over.
     pub epoch: u64,
     /// The number of moving sessions that the successor has to wait for. The message is sent again when one
     /// of these clients disconnects.

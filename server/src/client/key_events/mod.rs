@@ -27,7 +27,8 @@ struct Event {
     key: Box<[u8]>,
 }
 
-/// The class of an [`Event`] that only marks the place of a published message.
+/// The class of a placeholder [`Event`]. It is not a keyspace event, but marks where a published message
+/// belongs in the order of the events.
 const PUBLISHED: char = '\0';
 
 /// Records the events of one request.
@@ -74,7 +75,7 @@ impl Recorder {
         Some(self)
     }
 
-    /// The messages about everything that has happened since the last call.
+    /// Removes and returns the notifications for all events that were recorded since the last call.
     pub fn take(&self) -> Vec<Publication> {
         self.take_with(Vec::new())
     }
@@ -225,7 +226,8 @@ impl Recorder {
             Mutation::Delete { reason: DeleteReason::Expired, .. } => ('x', "expired"),
             Mutation::Delete { reason: DeleteReason::Evicted, .. } => ('e', "evicted"),
             Mutation::Delete { .. } => match command {
-                // These commands are logged as a deletion when they remove a whole collection.
+                // These commands are logged as a deletion of the key when they remove a whole collection, but
+                // their own event must still be sent.
                 Some(CommandId::Ltrim) => ('l', "ltrim"),
                 Some(CommandId::Spop) => ('s', "spop"),
                 Some(CommandId::JsonDel | CommandId::JsonForget) => ('d', "json.del"),
@@ -290,7 +292,8 @@ impl Recorder {
                 _ => ('d', name),
             },
             Mutation::StreamAdd { .. } => ('t', "xadd"),
-            // With ACKED, trimming leaves some entries between those that it removes.
+            // With the option ACKED, trimming is logged as a deletion of single entries, because it leaves
+            // some entries between those that it removes.
             Mutation::StreamDelete { .. } if matches!(command, Some(CommandId::Xadd | CommandId::Xtrim)) => {
                 ('t', "xtrim")
             }

@@ -38,15 +38,15 @@ pub struct Login {
     pub version: u64,
     /// Whether the client has shown a password, or needs none.
     pub is_authenticated: bool,
-    /// This node is cut off, so it may have missed changes of the users.
+    /// Whether this node is cut off from its cluster, and so may have missed ACL changes.
     pub is_in_doubt: bool,
     /// The credential of a login that was accepted while this node's users may have been stale. It must match
     /// the newer users, too.
     on_trial: Option<Proof>,
     /// True if none of the fields above requires a check before a command.
     needs_no_check: bool,
-    /// The user was deleted, or may no longer receive what the client listens to. The connection must be
-    /// closed.
+    /// Whether the connection must be closed, because its user was deleted or has lost the permission for
+    /// messages that the client receives.
     has_ended: bool,
 }
 
@@ -93,7 +93,8 @@ impl Login {
         self.on_trial.is_some()
     }
 
-    /// Called when the login has matched the newest users.
+    /// Makes a provisional login final. Called when its credential has been checked against the up-to-date
+    /// users.
     pub fn end_trial(&mut self) {
         self.on_trial = None;
     }

@@ -188,7 +188,7 @@ pub struct SlotCopy {
     pub copied: Arc<Mutex<Receiver<Copied>>>,
 }
 
-/// What a request keeps from one attempt to the next.
+/// The state that a request keeps between its attempts, when it has to be retried.
 #[derive(Default)]
 pub struct RetryState {
     /// The next request's position in the queue, if that request was blocked before.
@@ -214,12 +214,12 @@ pub struct GroupState {
     pub counted_error: Option<String>,
 }
 
-/// The part of a client's mailbox that must be sent before the current request's reply.
+/// Describes the messages in a client's mailbox that must be sent before the reply to the current request.
 #[derive(Default)]
 pub struct DueMail {
-    /// The size of these messages. [`Session::send_mail_first`] sets it.
+    /// The total size of these messages, in bytes. [`Session::send_mail_first`] sets it.
     pub bytes: usize,
-    /// How many of `mail_bytes_due` were already in the mailbox before the request ran.
+    /// How many of `bytes` were already in the mailbox before the request ran.
     pub earlier_bytes: usize,
 }
 
@@ -285,7 +285,8 @@ pub struct Session {
     pub writer: Grant,
     /// The commands that this user sends continuously, and that the audit log has already recorded once.
     pub audited_streams: Vec<&'static str>,
-    /// Whether the running request has changed state that other threads check before they run a request.
+    /// Whether the running request has changed something that other threads check before they run a request,
+    /// for example a pause or a user's permissions.
     pub has_intervened: bool,
 }
 
@@ -328,8 +329,8 @@ impl Session {
         self.share_transaction_size();
     }
 
-    /// Counts an error that is sent to the client. An error about a part of a partitioned sorted set goes to
-    /// the requesting node, which counts the errors of its own client.
+    /// Counts an error that is sent to the client. An error for another node's request on a partitioned
+    /// sorted set is not counted here, because that node counts the error for its own client.
     pub fn count_error(&mut self, stats: &Stats, error: &CommandError) {
         if self.database == DatabaseId::PARTS {
             return;
@@ -368,7 +369,7 @@ impl Session {
         self.info.options.readonly.store(readonly, Ordering::Relaxed);
     }
 
-    /// Begins or ends CLIENT TRACKING, and shows that to other tasks.
+    /// Turns CLIENT TRACKING on or off, and updates the flags that other tasks read.
     pub fn set_tracking_mode(&mut self, mode: Option<TrackingMode>) {
         self.tracking.mode = mode;
         self.info.tracking.is_on.store(mode.is_some(), Ordering::Relaxed);
@@ -418,13 +419,14 @@ impl Session {
     }
 
     /// Ensures that the messages now in the mailbox are sent before the reply to the current request. Call
-    /// this *after* a source of messages has ended. In RESP2, a message after the confirmation would be
-    /// mistaken for the reply to the next command.
+    /// this *after* a subscription or another source of messages has ended. In RESP2, a message that followed
+    /// the reply to UNSUBSCRIBE would be mistaken for the reply to the next command.
     pub fn send_mail_first(&mut self) {
         self.due_mail.bytes = self.info.mail.bytes();
     }
 
-    /// Whether messages or invalidations can come between replies that show data.
+    /// Whether this client may receive published messages or invalidations between the replies to its data
+    /// commands.
     #[inline]
     pub fn gets_pushes(&self) -> bool {
         self.protocol == Protocol::Resp3 && (self.tracking.mode.is_some() || self.subscriptions.count() > 0)
@@ -450,7 +452,7 @@ impl Session {
         self.share_subscription_counts();
     }
 
-    /// Switches the protocol (HELLO), and shows that to other tasks.
+    /// Switches the protocol (HELLO), and updates the flag that other tasks read.
     pub fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
         self.info.options.resp3.store(protocol == Protocol::Resp3, Ordering::Relaxed);

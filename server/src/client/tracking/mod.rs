@@ -44,9 +44,9 @@ pub enum Caching {
     /// CLIENT CACHING was not called.
     #[default]
     Unset,
-    /// To the next request.
+    /// CLIENT CACHING applies to the next request.
     NextRequest,
-    /// To the current request.
+    /// CLIENT CACHING applies to the current request.
     ThisRequest,
 }
 
@@ -74,7 +74,8 @@ impl Tracker {
         self.redirect.as_ref().is_some_and(|other| other.killed.load(Ordering::Relaxed))
     }
 
-    /// The prefix with which the key begins. `None`: the client is not notified of this key.
+    /// Returns the client's tracked prefix that matches `key`, or `None` if the client is not notified of
+    /// this key.
     fn prefix_of(&self, key: &[u8]) -> Option<&[u8]> {
         if self.prefixes.is_empty() {
             return Some(&[]);
@@ -87,7 +88,7 @@ impl Tracker {
     }
 }
 
-/// A client's id, and its worker's count of requests.
+/// Identifies a request by its client's id, and by the number of requests that its worker has run.
 type Request = (u64, u64);
 
 #[derive(Default)]
@@ -96,7 +97,8 @@ struct State {
     read_keys: ReadKeys,
     /// Clients of [`TrackingMode::Broadcast`].
     broadcasts: Vec<u64>,
-    /// The request and the slot for which all clients were last told that everything has changed.
+    /// The request and the slot that last caused an invalidation of all keys. They are used to send only one
+    /// invalidation for a flush of many slots.
     emptied: Option<(Request, u16)>,
 }
 
@@ -125,7 +127,7 @@ thread_local! {
 pub struct Tracking {
     count: AtomicUsize,
     state: Mutex<State>,
-    /// `tracking-table-max-keys`; 0: any number.
+    /// The value of `tracking-table-max-keys`. 0 means no limit.
     keys_max: AtomicUsize,
     /// The maximum number of bytes that a client may leave unread. 0 means no limit.
     hard_bytes: AtomicUsize,
@@ -305,7 +307,7 @@ impl Tracking {
             message.bulk(b"message");
             message.bulk(CHANNEL);
         } else {
-            // In RESP2 nothing can be sent between replies.
+            // RESP2 has no push messages, so this client cannot be notified.
             return;
         }
         match keys {
@@ -382,7 +384,8 @@ impl ChangeObserver for Tracking {
 
     fn changes_reported(&self) {
         if self.is_on() && ACTOR.get().1 == 0 {
-            // Without a request, the next record that empties a slot is a new event.
+            // On a replica there is no request number that tells two flushes apart. So forget the last flush,
+            // and let the next record that empties a slot cause a new invalidation.
             self.state.lock().emptied = None;
         }
         if CHANGED.with_borrow(|changed| !changed.is_empty()) {

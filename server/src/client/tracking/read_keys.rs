@@ -88,7 +88,7 @@ impl ReadKeys {
         let group = self.group_of(key);
         let readers = self.groups.get_mut(group)?.remove(key)?;
         if self.groups[group].is_empty() {
-            // Free its memory.
+            // Replace the empty map, which frees its memory.
             self.groups[group] = HashMap::new();
         }
         self.key_count -= 1;
@@ -97,7 +97,7 @@ impl ReadKeys {
         Some(readers)
     }
 
-    /// Takes some key out of the table. Returns it with its readers.
+    /// Removes an arbitrary key from the table, and returns it with the clients that have read it.
     pub fn take_any(&mut self) -> Option<(Box<[u8]>, Readers)> {
         let after = self.last_taken_from + 1;
         let mut groups = (0..self.groups.len()).map(|step| (after + step) % GROUP_COUNT);

@@ -94,7 +94,7 @@ directives! {
             long stops serving until it hears from them again."),
     /// Whether the cluster stops serving all slots when any slot has no owner or no live master.
     cluster_require_full_coverage: bool = flag("cluster-require-full-coverage", "yes"),
-    /// Whether reads go on while the cluster is down because slots of other masters are not served.
+    /// Whether this node still answers reads when the cluster is down because other slots are not served.
     cluster_allow_reads_when_down: bool = flag("cluster-allow-reads-when-down", "no")
         .note("A master that cannot reach a majority of the voters does not answer reads, because another \
             master may have replaced it. Replicas in that situation do answer clients that have sent \
@@ -198,7 +198,7 @@ directives! {
             cluster-allow-reads-when-down"),
     flag("replica-read-only", "yes").alias("slave-read-only").not_needed("a replica is always read-only"),
     flag("replica-lazy-flush", "no").alias("slave-lazy-flush").not_needed(STREAMED),
-    /// 0: as `cluster-replica-no-failover yes`.
+    /// The value 0 has the same effect as `cluster-replica-no-failover yes`.
     replica_priority: u64 = count("replica-priority", "100").alias("slave-priority")
         .note("The member with the most recent log is promoted, and all priorities above 0 are treated \
             alike. Redis prefers the replica with the lowest priority value."),

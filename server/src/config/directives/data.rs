@@ -22,7 +22,7 @@ directives! {
         .note("`no` also syncs every second, because no client waits for that sync, and because what has \
             been synced decides which node may become master after a power cut. There is no `appendonly no`: \
             every write is logged before its reply is sent, so that a kill -9 loses nothing."),
-    /// Bytes of a log segment.
+    /// The size in bytes of one file (segment) of the write-ahead log.
     wal_segment_size: u64 =
         row("wal-segment-size", ValueKind::Memory { min: 1 << 20, max: 4 << 30 }, "67108864")
         .note("Only in holdfast."),
@@ -30,7 +30,7 @@ directives! {
     /// data is kept in addition.
     wal_retain_size: u64 = memory("wal-retain-size", "1073741824").protected()
         .note("Only in holdfast. It replaces `repl-backlog-size`, and the backlog is kept on disk."),
-    /// Bytes of log after which a checkpoint is taken.
+    /// A checkpoint is taken when the write-ahead log has grown by this many bytes.
     checkpoint_log_size: u64 =
         row("checkpoint-log-size", ValueKind::Memory { min: 1 << 20, max: u64::MAX }, "268435456")
         .note("Only in holdfast. It replaces `save` and `auto-aof-rewrite-*`. If the data on disk are more \

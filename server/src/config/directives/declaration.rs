@@ -37,7 +37,7 @@ pub(super) use directives;
 /// What holdfast does with a directive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Status {
-    /// It controls holdfast.
+    /// holdfast uses the directive.
     Used,
     /// Redis has the directive, but holdfast does not need it, for the given reason. The directive is
     /// accepted and logged once, and has no effect.
@@ -51,7 +51,7 @@ pub enum Status {
 /// Who may see a directive's value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Secrecy {
-    /// Every client that may run CONFIG GET, and the log.
+    /// Every client that may run CONFIG GET can see the value, and the value may be logged.
     Public,
     /// A password, or the user name that belongs to one. A password gives all permissions, so only users who
     /// may run ACL SETUSER can see and set the value.
@@ -67,7 +67,7 @@ pub struct Directive {
     pub name: &'static str,
     /// Another name of the directive, if Redis or Valkey has one.
     pub alias: Option<&'static str>,
-    /// What it holds.
+    /// The kind of value that the directive holds.
     pub kind: ValueKind,
     /// Its default, as CONFIG GET shows it.
     pub default: &'static str,

@@ -10,7 +10,7 @@ directives! {
     /// slow log.
     slowlog_log_slower_than: i64 = integer("slowlog-log-slower-than", -1, i64::MAX, "10000")
         .alias("commandlog-execution-slower-than"),
-    /// Slow commands remembered.
+    /// Maximum number of entries in the slow log.
     slowlog_max_len: u64 = integer("slowlog-max-len", 0, i64::MAX, "128")
         .alias("commandlog-slow-execution-max-len"),
     /// The port for metrics, health checks and the status page. 0 disables the port.
@@ -30,7 +30,7 @@ directives! {
     /// The size in bytes from which a request is logged as large (COMMANDLOG). A negative value disables this
     /// log.
     commandlog_request_larger_than: i64 = integer("commandlog-request-larger-than", -1, i64::MAX, "1048576"),
-    /// Large requests remembered.
+    /// Maximum number of entries in the log of commands with large requests.
     commandlog_large_request_max_len: u64 = integer("commandlog-large-request-max-len", 0, i64::MAX, "128"),
     /// The size in bytes from which a reply is logged as large (COMMANDLOG). A negative value disables this
     /// log.

@@ -24,7 +24,7 @@ directives! {
         .note("If a `tls-port` is set, 0 disables this port. In Redis, 0 always disables it. `CONFIG SET` \
             does not move the bus, and stores the bus's current port in `cluster-port`; `cluster-seeds` keep \
             the old port. A relative `metrics-port` changes at the next start."),
-    /// Most connections that may wait to be accepted.
+    /// Maximum number of connections that may wait to be accepted.
     tcp_backlog: u64 = count("tcp-backlog", "511").fixed(),
     /// An idle client is disconnected after this many seconds. 0 means never.
     timeout: u64 = count("timeout", "0"),
@@ -113,7 +113,7 @@ directives! {
     /// Which clients on `tls-port` must show a certificate.
     tls_auth_clients: TlsAuthClients =
         row("tls-auth-clients", ValueKind::OneOf(TlsAuthClients::NAMES), "yes").protected(),
-    /// The name in a client's certificate that logs it in as the user of that name.
+    /// Which name in a client's certificate logs the client in as the ACL user with the same name.
     tls_auth_clients_user: CertificateUser =
         row("tls-auth-clients-user", ValueKind::OneOf(CertificateUser::NAMES), "off").protected()
         .note("This directive comes from Valkey. See [users.md](users.md#login-by-certificate)."),

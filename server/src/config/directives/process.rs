@@ -47,15 +47,15 @@ directives! {
     flag("extended-redis-compatibility", "no").not_needed("holdfast always answers as Redis does"),
     text("availability-zone", "").not_needed("the zone is not reported to clients; use cluster-zone to spread the voters over zones"),
     flag("import-mode", "no").unsupported("a master always expires and evicts keys"),
-    /// Databases without a cluster.
+    /// The number of databases when the node is not in a sharded cluster.
     databases: u16 = integer("databases", 1, DATABASE_COUNT_MAX as i64, "16").fixed(),
-    /// Databases in a cluster.
+    /// The number of databases in a sharded cluster.
     cluster_databases: u16 = integer("cluster-databases", 1, DATABASE_COUNT_MAX as i64, "1").fixed(),
     /// The number of worker threads. 0 means one per core.
     io_threads: usize = integer("io-threads", 0, 512, "0").fixed()
         .note("In holdfast, every worker thread reads requests, runs them and writes the replies. In Redis, \
             the default is 1, and one thread runs all commands."),
-    /// Replies to many clients are sent with one system call.
+    /// Whether `io_uring` is used to send the replies to many clients with one system call.
     io_uring: bool = flag("io-uring", "yes").fixed()
         .note("Only in holdfast. If the system allows io_uring (many containers do not), a worker sends the \
             replies for many clients with one system call. Otherwise, or with `no`, it sends them one by \

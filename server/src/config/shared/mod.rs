@@ -22,7 +22,7 @@ pub struct SharedConfig {
     values: Mutex<Values>,
     /// The values that the node was started with, or that it has last written with CONFIG REWRITE.
     first: ArcSwap<Values>,
-    /// The directives that had a line at the start.
+    /// The directives that were set explicitly when the node started.
     given: Vec<&'static str>,
     file: Option<PathBuf>,
     not_needed: Vec<String>,
@@ -161,7 +161,8 @@ impl SharedConfig {
         self.file.as_deref()
     }
 
-    /// One line for each given directive that holdfast does not need. They are logged at the start.
+    /// Returns one message for each configured directive that holdfast accepts but ignores. These messages
+    /// are logged at startup.
     pub fn not_needed(&self) -> &[String] {
         &self.not_needed
     }
@@ -189,7 +190,7 @@ impl SharedConfig {
             .filter(|text| text != default || self.given.contains(name))
     }
 
-    /// The value that the node would have after a start, if nothing were stored.
+    /// The value that the directive would have after a restart, if no value were stored for all nodes.
     pub fn value_at_start(&self, name: &str) -> Option<String> {
         Some(self.first.load().text(find(name)?).to_owned())
     }

@@ -17,8 +17,8 @@ use crate::node::user_changes::Changed;
 pub fn list(node: &Node, reply: &mut ReplyWriter<'_>) {
     let stored = node.stored_settings();
     let value = |name: &'static str| {
-        // A source that is a lone node may have even the `OF_CLUSTER` settings only in its file, or from
-        // CONFIG SET.
+        // The `OF_CLUSTER` settings are normally stored for all nodes. But if the source is a lone node, even
+        // these may be set only in its configuration file or by CONFIG SET.
         let own = node.config.value(name).filter(|own| {
             let is_set = node.config.configured_value(name).is_some()
                 || node.config.value_at_start(name).as_ref() != Some(own);

@@ -32,7 +32,8 @@ use crate::psync::host::Host as _;
 use crate::psync::safe_lsn;
 use crate::scripting;
 
-/// How long READ waits for new records, and COPY for slot snapshots. An idle standby is this far behind.
+/// How long READ waits for new records, and how long COPY waits for slot snapshots. So a standby appears to
+/// lag by up to this time when the source is idle.
 const WAIT_MS: u64 = 250;
 /// Polling intervals while the log has nothing new, and while its end is not committed.
 const IDLE_MS: u64 = 10;
@@ -41,7 +42,8 @@ const COMMIT_MS: u64 = 2;
 const ANSWER_BYTES: usize = 8 << 20;
 /// A copy ends when its client has not fetched an answer for this long.
 const FETCH_MS_MAX: u64 = 60_000;
-/// The log position that a standby needs is logged after this time, or after it has advanced by `NOTE_BYTES`.
+/// The source logs the position from which a standby still needs the log. It logs a new position after this
+/// time, or earlier if the position has advanced by `NOTE_BYTES`.
 const NOTE_MS: u64 = 10_000;
 const NOTE_BYTES: u64 = 1 << 20;
 /// How long the highest fencing token is cached. Finding that token requires visiting every slot.
@@ -102,7 +104,8 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
     Ok(later(session.protocol, async move {
         let safe = || position_at(&history, safe_lsn(&*node).max(log.first_lsn()));
         if has_diverged {
-            // Without slots there is no lease, so this node may have been replaced without knowing it.
+            // A master without slots holds no lease from the voters, so another node may have replaced it
+            // without its knowledge.
             if !has_slots && log.epoch().number() < Epoch(read.furthest.epoch).number() {
                 return Err(CommandError::text("TRYAGAIN This node may have been replaced as master"));
             }
@@ -154,8 +157,8 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
     }))
 }
 
-/// See [`Read::digests`]. A slot that is in use or migrating is left out, and gets its turn in the next
-/// round.
+/// Computes the digests that the standby has requested; see [`Read::digests`]. A slot that is in use or
+/// migrating is skipped, and is checked in the next round.
 fn digests(node: &Node, (first, count): (u16, u16)) -> Vec<SlotDigest> {
     let mut digests = Vec::new();
     let mut bytes_left = u64::from(count) << 10;
@@ -203,14 +206,15 @@ fn note_needs(node: &Node, Read { standby, needed_lsn: lsn, format_level, .. }: 
             || lsn - needs.lsn >= NOTE_BYTES
             || needs.format_level != format_level
     });
-    // During a handover the log must not grow.
+    // Do not log the position during a handover, because the log must not grow while the successor catches
+    // up.
     let log = node.store.log();
     if !is_due || !node.accepts_writes() || log.health() != LogHealth::Good {
         return Ok(());
     }
     if log.positions().lacks_replicas() {
-        // A record could not be committed now, and reads would wait for it. INFO still shows that the standby
-        // reads.
+        // Do not log the position now: the record could not be committed, and reads would have to wait for
+        // it. Update only the state in memory, so that INFO still shows that the standby is reading.
         if let Some(needs) = node.standby.notes.lock().needs.get_mut(&standby) {
             needs.heard_ms = heard_ms;
         }
@@ -225,8 +229,8 @@ fn note_needs(node: &Node, Read { standby, needed_lsn: lsn, format_level, .. }: 
             "ERR This cluster has {STANDBYS_MAX} standbys, which is the maximum: remove one with HF.STANDBY FORGET"
         )));
     }
-    // A late request of the former standby must not make this node retain log after it has become a standby
-    // itself.
+    // This node may have become a standby itself. A late request from its former standby must then not make
+    // it retain log.
     if notes.role.standing.takes_writes() {
         if set_needs(&mut data, standby, Some(Needs { lsn, heard_ms, format_level })).is_err() {
             // A handover has begun since the check above. Nothing is noted, and a later request tries again.
@@ -293,7 +297,8 @@ fn make_snapshots(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) 
             break;
         }
         done += 1;
-        // Under the slot's lock: a closed slot may belong to another shard already.
+        // Check the ownership while the slot is locked, because a slot that no longer accepts writes may
+        // already belong to another shard.
         let look = |slot: &mut Slot| {
             (slot.migration_phase() == MigrationPhase::None && owns(node, id)).then(|| {
                 (slot.next_token(store.log().token_base()), (!slot.holds_keys()).then(|| slot.newest_lsn().0))
@@ -321,7 +326,8 @@ fn make_snapshots(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) 
     send(Copied { pieces, done: Some(done), ..Copied::default() });
 }
 
-/// HF.STANDBY COPY: the next pieces, once the log that they reflect is committed.
+/// HF.STANDBY COPY without arguments: replies with the next pieces of the slot snapshots, once all writes
+/// that they contain are committed.
 pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
     let SlotCopy { history_version, copied: made } = session
         .transfers

@@ -18,7 +18,8 @@ use crate::node::Node;
 use crate::platform;
 use crate::psync::safe_lsn;
 
-/// A service that has sent nothing for this long may be replaced by another.
+/// If the attached standby service (`holdfast standby follow`) has sent nothing for this long, another one
+/// may attach in its place.
 const SILENCE_MS: u64 = 5000;
 
 pub fn decoded<T: DeserializeOwned>(bytes: &[u8]) -> CommandResult<T> {
@@ -29,10 +30,11 @@ pub fn reply_with(reply: &mut ReplyWriter<'_>, value: &impl Serialize) {
     reply.bulk(&format::encode(value));
 }
 
-/// This node's slots, if no other node can be its shard's master. A shard without slots has no lease.
+/// Returns this node's slots, provided that no other node can be the master of its shard. For a shard without
+/// slots, no lease is required, because such a shard has none.
 ///
 /// # Errors
-/// TRYAGAIN otherwise.
+/// TRYAGAIN if this node is not certain to be the master.
 pub fn slots_as_master(node: &Node) -> CommandResult<SlotList> {
     check_not_replaced(node)?;
     let store = &node.store;
@@ -66,7 +68,7 @@ pub fn owns(node: &Node, slot: SlotId) -> bool {
     node.cluster.as_ref().is_none_or(|cluster| matches!(cluster.view().owner(slot), Owner::Me(_)))
 }
 
-/// Whether a service may be sending batches.
+/// Whether a standby service (`holdfast standby follow`) is attached, and so may be sending batches.
 pub fn is_attached(node: &Node) -> bool {
     let attached = *node.standby.attached.lock();
     attached.is_some_and(|attached| {
@@ -76,7 +78,8 @@ pub fn is_attached(node: &Node) -> bool {
     })
 }
 
-/// HF.STANDBY STATE [FULL]. The reply waits until the notes are committed. `request` holds no slots.
+/// HF.STANDBY STATE [FULL]. The reply waits until the standby's stored state (its notes) is committed.
+/// `request` must not have any slot locked.
 pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> CommandResult<State> {
     check_not_replaced(node)?;
     let Ok(slots) = slots_as_master(node) else { return Ok(identity(node)) };
@@ -84,7 +87,8 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
     if node.lua.scripts.has_long_running() && !node.store.slots().are_unlocked(&wanted, false) {
         return Err(RunAgain::SlotBusy.into());
     }
-    // The reply would wait for as long as the disk is full, or replicas are missing.
+    // Fail early if the log cannot commit. The reply would otherwise wait for as long as the disk is full, or
+    // replicas are missing.
     let log = node.store.log();
     let health = node.store.log().health();
     let reached = log.positions().reached(node.ack_level());
@@ -112,7 +116,8 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
 pub fn survey(node: &Node, own: &SlotList, with: impl Fn(SlotId, &mut dyn FnMut(&Slot))) -> Survey {
     let mut survey = Survey::default();
     let mut own = own.slots().peekable();
-    // The token base of this master's successor will include the time at which the successor begins.
+    // Fencing tokens include the time at which a master took over. So include the current time here, because
+    // a successor of this master would issue tokens that are at least this high.
     let base = node.store.log().token_base().at(crate::platform::wall_clock_ms());
     for id in SlotId::all() {
         let is_own = own.next_if_eq(&id).is_some();
@@ -145,7 +150,8 @@ fn identity(node: &Node) -> State {
     }
 }
 
-/// The state of a master with these slots and notes.
+/// Builds the reply to HF.STANDBY STATE for a master with these slots and this stored standby state
+/// (`notes`).
 pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
     let Notes { role, opened, progress, .. } = node.checked_by_log(notes);
     let log = node.store.log();

@@ -32,8 +32,8 @@ const TOKENS_MAX: i64 = 1 << 62;
 /// a client itself.
 const TOKENS_MIN: i64 = 1 << 44;
 
-/// As [`under_locks`], but all or nothing, and not while writes are held back: during a handover the log must
-/// not grow.
+/// Runs `work` with the slots locked, as [`under_locks`] does, but applies either all of its changes or none.
+/// Fails while writes are paused, because the log must not grow during a handover.
 fn atomically<T>(
     node: &Node,
     request: &LockedSlots<'_>,
@@ -49,7 +49,8 @@ fn atomically<T>(
             let _long = node.lua.scripts.begin_long_work();
             if let Err(error) = node.store.roll_back(data) {
                 tracing::error!(%error, "a batch of the standby cannot be rolled back: the changes that the batch has already made remain");
-                // Without its notes the standby copies every slot again.
+                // The rollback has failed, so delete the stored copy progress. The standby then copies every
+                // slot again.
                 let mut reset = Vec::new();
                 Step::Reset.push(&mut reset, 0, &[]);
                 steps::apply(data, &reset, None).map_err(CommandError::err)?;
@@ -60,7 +61,7 @@ fn atomically<T>(
     })
 }
 
-/// Checks that the role may change like this, as far as this master's own data decide it.
+/// Checks that this master's own data allow its role to change from `from` to `to`.
 fn check_change(node: &Node, data: &mut LockedSlots<'_>, from: &Role, to: &Role) -> CommandResult {
     let was = from.standing;
     let is = to.standing;
@@ -88,11 +89,12 @@ enum Transition {
     Switch,
     /// The master begins to accept writes, and may lack the newest writes of its source.
     Promotion,
-    /// The master already accepts writes, and continues in a newer term.
+    /// The master already accepts writes, and continues to do so. Only the term, which numbers the role
+    /// changes between the two clusters, increases.
     NextTerm,
     /// The master stops accepting writes, because its cluster is superseded or becomes a standby.
     Closing,
-    /// Only the role's note changes.
+    /// Only the stored description of the role changes. Clients are not affected.
     Other,
 }
 
@@ -109,7 +111,7 @@ impl Transition {
     }
 }
 
-/// Notes where in its log this master begins to take writes, and returns that LSN.
+/// Records the log position from which this master accepts clients' writes, and returns that LSN.
 fn note_opening(
     node: &Node,
     data: &mut LockedSlots<'_>,
@@ -171,7 +173,7 @@ pub fn change(
         }
         steps::apply(data, batch, None).map_err(CommandError::err)?;
         steps::set_role(data, to)?;
-        // What the attached service knows of the notes is outdated.
+        // Detach the standby service, because its copy of this master's stored state is now out of date.
         node.standby.attached.lock().take_if(|_| is.phase != was.phase || !batch.is_empty());
         let survey = survey(node, &slots, |id, look| look(data.slot(id)));
         Ok((data.reply_period(), slots, survey))
@@ -182,7 +184,8 @@ pub fn change(
         tracing::warn!(from = ?was, to = ?is, peer = to.peer_name, "this shard's role in its pair of clusters has changed (the pair consists of a source cluster and its standby)");
     }
     if Transition::between(was, is) == Transition::Closing {
-        // Clients that are waiting would wait here forever. The other clients get READONLY when they write.
+        // Disconnect blocked clients and subscribers, which would wait forever because this master accepts no
+        // more writes. The other clients get READONLY when they write.
         let mut waiting = node.clients.all();
         waiting.retain(|client| client.is_subscriber() || client.wait.blocked.lock().is_some());
         waiting.iter().for_each(|client| client.kill());
@@ -206,7 +209,8 @@ pub fn change(
     }))
 }
 
-/// The role of this master with slots, if the registry has an older one.
+/// Returns this master's role in the pair of source and standby, if the master has slots and the cluster's
+/// registry still holds an older role.
 fn news_for_registry(node: &Node, Notes { role, progress, .. }: &Notes) -> Option<PairRole> {
     let view = node.cluster.as_ref()?.view();
     let Standing { phase, term, .. } = role.standing;
@@ -224,9 +228,9 @@ async fn register(node: Arc<Node>, role: Option<PairRole>) -> Result<(), String>
     cluster.propose(Change::SetPairRole { role }).await.map(drop)
 }
 
-/// Makes the role in this master's note agree with the cluster's role in the registry. The registry keeps
-/// clients from writing in any case. The note tells the standby service that this master has not followed the
-/// source, and may have data of its own.
+/// Makes the role that this master has stored agree with the cluster's role in the registry. Clients' writes
+/// are blocked by the registry in any case. The stored role tells the standby service that this master has
+/// not followed the source, and may have data of its own.
 pub fn follow_registry(node: &Arc<Node>) {
     let Some(cluster) = &node.cluster else { return };
     let notes = node.standby_notes();

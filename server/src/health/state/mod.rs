@@ -133,8 +133,8 @@ fn why_down(reports: &Reports<'_>, nodes: &[Node]) -> Option<String> {
     if let Some(reason) = masters().find_map(|master| master.info.as_ref().ok()?.down_reason.as_ref()) {
         return Some(reason.to_string());
     }
-    // While a successor is expected, the other nodes report that all is well. But the clients of these slots
-    // have to wait.
+    // While a failover is expected, the other nodes still report the cluster as healthy. Report it as down
+    // anyway, because the clients of the unresponsive master's slots have to wait.
     if let Some(silent) = masters().find(|master| !master.is_alive()) {
         return Some(format!("the master of {} does not answer", silent.line.slots.join(" ")));
     }

@@ -28,7 +28,8 @@ pub enum NoAnswer {
 /// The fields of a node's INFO and CLUSTER INFO.
 pub type Answer = Result<Fields, NoAnswer>;
 
-/// One node: its line in the asked node's CLUSTER NODES, and its own answer.
+/// The information about one node: its line in the CLUSTER NODES output of the node that was queried first,
+/// and the node's own answer.
 pub(super) struct Report<'a> {
     pub line: &'a NodeLine,
     pub answer: &'a Answer,
@@ -37,8 +38,9 @@ pub(super) struct Report<'a> {
 }
 
 impl Report<'_> {
-    /// Whether the node runs. A rejected password does not prove that, because an empty node at the same
-    /// address rejects it, too. So the asked node must also hear the node.
+    /// Whether the node is running. A rejected password alone does not prove that, because an empty node at
+    /// the same address would reject the password, too. So in that case the node that was queried first must
+    /// also be in contact with this node.
     pub fn is_alive(&self) -> bool {
         match self.info {
             Ok(_) => true,
@@ -140,7 +142,7 @@ impl<'a> Reports<'a> {
         self.infos().filter_map(|info| info.replicas.get(id)).last()
     }
 
-    /// `None` unless the node is a replica.
+    /// Returns what is known about the master of `node`, or `None` if `node` is not a replica.
     fn master_of(&self, node: &Report<'_>) -> Option<Master<'_>> {
         let Some(master) = self.of(node.line.master.as_ref()?) else { return Some(Master::Missing) };
         Some(match &master.info {
@@ -209,7 +211,8 @@ fn state_if_not_serving(line: &NodeLine, info: &Info, master: Option<Master<'_>>
         return line.has("fail").then_some(NodeState::UnheardByVoters);
     };
     Some(if info.is_refused_on_bus {
-        // The reported reason, for example a missing majority, is only a consequence.
+        // The different secret is the root cause. The reason that the node reports, for example a missing
+        // majority, is only a consequence.
         NodeState::SecretDiffers
     } else if info.may_lack_writes && master.is_none() && reason.is_one_of(&[Cause::NoLease]) {
         NodeState::LacksWrites
