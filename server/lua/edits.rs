@@ -57,14 +57,14 @@ pub const EDITS: &[Edit] = &[
 
     // A sparse table with 30 elements can have the length 2^29, and `table.insert` and `table.remove` then
     // shift that many elements. So their loops count steps, which lets the script be interrupted. Inserting
-    // at an index far below 1 would be just as slow, and is refused.
+    // at an index far below 1 would be just as slow, and is rejected.
     edit("ltablib.c", "if (pos > e)", Before(r#"
         if (pos < -1000000) holdfast_refuse(L, "bad argument #2 to 'insert' (position out of bounds)");"#)),
     edit("ltablib.c", "i > pos; i--) {", After("holdfast_count_steps(L, 1);")),
     edit("ltablib.c", "pos<e; pos++) {", After("holdfast_count_steps(L, 1);")),
 
-    // Count steps here too, because one comparison of two long strings can take seconds. So can a few hundred
-    // steps from one key to the next in a table whose keys collide.
+    // Count steps here too, so that the script can be interrupted. One comparison of two long strings can
+    // take seconds. Iterating over a few hundred keys can take as long, if the keys of the table collide.
     edit("ltablib.c", "lua_lessthan(L, a, b)", Replace(
         "(holdfast_count_steps(L, 1 + (lua_type(L, a) == LUA_TSTRING ? lua_objlen(L, a) : 0)), lua_lessthan(L, a, b))")),
     edit("ltablib.c", "if (lua_type(L, -1) == LUA_TNUMBER)", Before("holdfast_count_steps(L, 64);")),
@@ -84,7 +84,8 @@ pub const EDITS: &[Edit] = &[
     // Lua's plain search takes O(n * m) time. The C library's `memmem` takes O(n + m).
     edit("lstrlib.c", "= lmemfind(", Replace("= memmem(")),
 
-    // Converting a long text to a number takes time, and one call of a function can convert thousands.
+    // Count the conversion of a text to a number as work. Converting a long text is slow, and one call of a
+    // function can convert thousands of texts.
     edit("lauxlib.c", "lua_Number d = lua_tonumber(L, narg);", After(
         "if (lua_type(L, narg) == LUA_TSTRING) holdfast_count_steps(L, lua_objlen(L, narg));")),
 
@@ -120,8 +121,9 @@ pub const EDITS: &[Edit] = &[
     edit("lparser.c", "lexstate.buff =", Before("setsvalue2s(L, L->top, luaS_new(L, name)); incr_top(L);")),
     edit("lparser.c", "close_func(&lexstate);", After("L->top--;")),
 
-    // The compiler gives up after a second of processor time. No hook can interrupt it, and its time is
-    // quadratic in the length of a condition and in the number of constants with the same hash.
+    // The Lua compiler aborts after one second of processor time. It needs its own limit because no hook can
+    // interrupt it, and because its time is quadratic in the length of a condition and in the number of
+    // constants with the same hash.
     edit("llex.h", "} LexState;", Before("unsigned int tokens; double deadline_seconds;")),
     edit("llex.c", "#include <string.h>", After("#include <time.h>")),
     edit("llex.c", "ls->L = L;", After("ls->tokens = 0; ls->deadline_seconds = 0;")),
@@ -148,8 +150,9 @@ pub const EDITS: &[Edit] = &[
     edit("ltable.c", "#define hashpow2(t,n)", Before(TABLE_HASH)),
     edit("ltable.c", "(str)->tsv.hash", Replace("holdfast_table_hash(str)")),
 
-    // A table that grows inserts all its keys again, which cannot be interrupted. Keys can be chosen so that
-    // they collide only at the new size, and that would take hours.
+    // When a table grows, Lua reinserts all its keys, and this cannot be interrupted. An attacker can choose
+    // keys that collide only at the new size, so that the resize would take hours. So check for collisions
+    // before the resize.
     edit("ltable.c", "static void resize (", Before(CHECK_COLLISIONS)),
     edit("ltable.c", "Node *nold = t->node;", Before("if (nhsize > 1 << 15) holdfast_check_collisions(L, t, nhsize);")),
 ];
@@ -160,8 +163,8 @@ unsigned int holdfast_secret_hash(const char *bytes, size_t length);
 void holdfast_note_own_limit(void);
 ";
 
-/// Lua's hash function, over all bytes and not only 31 of them. Otherwise thousands of long keys collide,
-/// such as JSON texts that differ in one number.
+/// Lua's string hash function, changed to hash all bytes instead of at most 31. Otherwise thousands of long
+/// keys would collide, such as JSON texts that differ in only one number.
 const TABLE_HASH: &str = "
 static __attribute__((noinline)) unsigned int holdfast_set_table_hash(TString *text) {
     const unsigned char *first = (const unsigned char *)getstr(text), *byte = first + text->tsv.len;

@@ -24,7 +24,8 @@ pub mod rdb;
 pub mod slots;
 /// FORMAT: the data directory: file names, lock, and the header that names node and shard.
 pub mod data_dir;
-/// FORMAT: the node's small state, in sled: the index of the slot snapshots.
+/// FORMAT: the node's metadata that is kept in the embedded database sled, namely the index of the slot
+/// snapshots.
 pub mod node_state;
 /// Checkpoints: slot snapshots, their manifest, the pass that makes them, and loading them.
 pub mod checkpoint;

@@ -12,7 +12,8 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 
-/// No message is nested so deeply. The limit keeps skipped fields from exhausting the stack.
+/// The maximum nesting depth, which no valid message reaches. The limit prevents a stack overflow while
+/// unknown fields are skipped.
 const DEPTH_MAX: usize = 64;
 
 /// Why bytes are not a value of the expected type.
@@ -21,7 +22,7 @@ pub enum Unreadable {
     /// The bytes name an enum variant that this version does not know.
     #[error("{0}: {NEEDS_NEWER}")]
     Newer(String),
-    /// Anything else.
+    /// The bytes are invalid for any other reason.
     #[error("{0}")]
     Malformed(String),
 }

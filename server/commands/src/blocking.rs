@@ -7,8 +7,9 @@ use holdfast_protocol::resp::{Arguments, ReplyWriter};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
-/// Takes elements from the command's keys, or only from the given key, and replies with them. Returns
-/// `false`, and writes no reply, when there is nothing for the client.
+/// A function that tries to serve a blocking command. It takes elements from the command's keys (or only from
+/// one key, if that key is given) and replies with them. If no element is available, it returns `false` and
+/// writes no reply.
 pub type Take =
     fn(&mut LockedSlots<'_>, &mut ReplyWriter<'_>, Arguments<'_>, Option<&[u8]>) -> CommandResult<bool>;
 

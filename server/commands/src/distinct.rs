@@ -1,5 +1,6 @@
-//! Removes duplicate keys from a command. Repeating a key costs a client a few bytes, but reading it again
-//! can take milliseconds. So each key is read once where that does not change the result.
+//! Removes duplicates from a command's list of keys. A client needs only a few bytes to repeat a key, but the
+//! server can need milliseconds to read the key again. So each key is read only once, unless that would
+//! change the result.
 
 use foldhash::{HashSet, HashSetExt};
 

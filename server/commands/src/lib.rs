@@ -14,7 +14,7 @@ pub mod context;
 pub mod echo;
 /// Positions in a sequence, counted from either end.
 pub mod indexes;
-/// Keys that a command names several times.
+/// Removes duplicates from a command's list of keys.
 mod distinct;
 /// Keeps large results within the memory that a command may use.
 pub mod results;
@@ -56,6 +56,6 @@ pub mod command;
 #[cfg(test)]
 pub mod testing;
 
-// For `testing/tester.rs`.
+// Lets `testing/tester.rs` refer to this crate by its name.
 #[cfg(test)]
 extern crate self as holdfast_commands;

@@ -27,8 +27,8 @@ fn holder<'d>(data: &'d LockedSlots<'_>, name: &[u8]) -> CommandResult<Option<(&
     holder.map(Some).ok_or(CommandError::Text(no_lock.into()))
 }
 
-/// Whether a key with this value and expiry is a lock that HF.LOCK created. A restore skips such keys,
-/// because their tokens may have been superseded since.
+/// Whether a key with this value and expiry is a lock that HF.LOCK created. Restoring a backup skips such
+/// keys, because newer tokens may have been issued for these locks since the backup.
 pub fn is_lock(value: ValueRef<'_>, expiry_ms: Option<u64>) -> bool {
     let ValueRef::Hash(hash) = value else { return false };
     expiry_ms.is_some()
@@ -38,8 +38,8 @@ pub fn is_lock(value: ValueRef<'_>, expiry_ms: Option<u64>) -> bool {
 }
 
 /// Gives each lock in the slot a new token, if its token is in the range `old`. The owner and the expiry time
-/// stay the same. This is for a node that has lost writes, because any of its locks may have changed owners
-/// in those writes.
+/// stay the same. A node calls this after it has lost writes, because the lost writes may have given any of
+/// its locks to another owner.
 pub fn renew_tokens(
     data: &mut LockedSlots<'_>,
     slot: SlotId,
@@ -108,8 +108,9 @@ pub fn lock(context: &mut DataContext<'_, '_>) -> CommandResult {
             token
         }
     };
-    // A reply with a token waits until its own log record is durable. So always change the expiry time, to
-    // force a record: the record of this owner's first request may not be durable yet.
+    // A reply that contains a token waits until the command's own log record is durable. So make sure that
+    // the expiry time changes, which forces a new record. Without that record, a repeated request could
+    // return the token before the record of the first request is durable.
     let at_ms = if data.expiry_ms(name) == Some(at_ms) { at_ms + 1 } else { at_ms };
     data.mutate(&Mutation::ExpireAt { key: name.into(), at_ms })?;
     reply.integer(token);

@@ -32,12 +32,14 @@ use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::types::{SortedSet, ValueRef};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Number of parts of a new set. It can be divided by 2, 3, 4, 5, 6, 10, 12, 15, 20, 30 and 60 masters.
+/// The number of parts of a new partitioned sorted set. 60 parts can be shared evenly among 2, 3, 4, 5, 6,
+/// 10, 12, 15, 20, 30 or 60 masters.
 pub const PART_COUNT: usize = 60;
 
-/// The score of a directory's member.
+/// The score that marks a sorted set's only member as the directory of a partitioned set. Clients cannot
+/// store this score.
 pub const DIRECTORY_SCORE: f64 = -0.0;
-/// A directory's member begins with these bytes.
+/// The prefix of the sorted set member that encodes the directory of a partitioned set.
 const MARKER: &str = "\0partitioned ";
 const VERSION: &str = "1";
 
@@ -140,7 +142,8 @@ impl Directory {
         format!("{MARKER}{VERSION} {} {}{alias}", self.id, self.parts).into_bytes()
     }
 
-    /// Reads what [`Self::to_member`] returned. `None` if another version has written it.
+    /// Decodes the bytes that [`Self::to_member`] returned. Returns `None` if they have a different format
+    /// version.
     pub fn for_member(member: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(member).ok()?.strip_prefix(MARKER)?;
         let words: Vec<&str> = text.split(' ').collect();
@@ -153,7 +156,8 @@ impl Directory {
         Some(Self { id: SetId::parse(id)?, parts, is_alias })
     }
 
-    /// The directory in a key's value, if it is one that this version knows.
+    /// Returns the directory of the partitioned sorted set that this value holds, if this version of holdfast
+    /// supports the directory's format.
     pub fn from_value(value: Option<ValueRef<'_>>) -> Option<Self> {
         match value {
             Some(ValueRef::SortedSet(set)) if is_directory(set) => Self::for_member(set.nth(0)?.0),
@@ -165,7 +169,7 @@ impl Directory {
     /// get equally many parts. An offset keeps the parts away from the borders between such ranges. The
     /// offset depends on the id, so that different sets use different slots.
     pub fn slot(self, part: usize) -> SlotId {
-        /// The distance between two parts, in fixed point.
+        /// The fixed-point number that represents the distance between the slots of two neighbouring parts.
         const WHOLE: u64 = 1 << 16;
         let offset = WHOLE / 10 + u64::from(self.id.0 as u16) * 8 / 10;
         let slot = (part as u64 * WHOLE + offset) * u64::from(SLOT_COUNT) / (self.parts as u64 * WHOLE);
@@ -197,7 +201,8 @@ impl Directory {
     }
 }
 
-/// Whether the set holds a directory, of any format version.
+/// Whether this sorted set holds the directory of a partitioned sorted set instead of ordinary members. The
+/// directory may have any format version.
 pub fn is_directory(set: &SortedSet) -> bool {
     // Every command for a sorted set calls this, so the cheap test comes first: hardly any set has a single
     // member.
@@ -216,7 +221,8 @@ pub fn is_partitioned(value: Option<ValueRef<'_>>) -> bool {
     matches!(value, Some(ValueRef::SortedSet(set)) if is_directory(set))
 }
 
-/// A random value for a part's `open:` key. It distinguishes this opening of the part from all others.
+/// Returns a random value for a part's `open:` key. The value is different each time that the part is opened,
+/// so that the openings can be told apart.
 pub fn new_opening(rng: &mut Rng) -> i64 {
     rng.i64(2..)
 }

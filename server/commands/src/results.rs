@@ -1,6 +1,6 @@
-//! Keeps large results within the memory margin. A command that stores its result first collects the result
-//! in a compact form, because the command is still reading its sources and may still be rejected. Each piece
-//! of the result is freed as soon as it is stored.
+//! Keeps large results within the memory that a node may use above `maxmemory` (the memory margin). A command
+//! that stores its result first collects the result in a compact form, because the command is still reading
+//! its sources and may still be rejected. Each piece of the result is freed as soon as it is stored.
 
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::mutation::{Bin, DeleteReason, ListEnd, Mutation};
@@ -8,7 +8,7 @@ use holdfast_storage::platform::heap;
 use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::key_hash::hash_of;
 
-/// The bytes of a result that one mutation carries.
+/// A large result is stored in pieces of this many bytes, with one mutation for each piece.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
 /// The memory limit is checked against the size of the process each time a result has grown by this much.
@@ -47,7 +47,7 @@ pub(crate) fn releasing<T>(pieces: Vec<T>) -> impl Iterator<Item = T> {
 #[derive(Clone, Copy)]
 pub(crate) struct Share {
     number: u64,
-    /// A power of two.
+    /// The total number of shares into which the members are divided. It is a power of two.
     count: u64,
 }
 
@@ -61,7 +61,7 @@ impl Share {
         Self::each_of([1, 2, 4, 8, 16].into_iter().find(fits).unwrap_or(32))
     }
 
-    /// Each of `count` shares.
+    /// Divides the members into `count` shares, and iterates over these shares.
     pub fn each_of(count: u64) -> impl Iterator<Item = Self> {
         (0..count).map(move |number| Self { number, count })
     }
@@ -153,19 +153,22 @@ impl Gathered {
         Ok(())
     }
 
-    /// Checks that the result fits with its last element, whose `new_bytes` are not allocated yet.
+    /// Checks that there is enough memory for the result, including the `new_bytes` of its last element,
+    /// which are not allocated yet.
     fn check_memory(&mut self, data: &LockedSlots<'_>, new_bytes: usize) -> CommandResult {
         let mut fits = data.has_memory_for(self.stored_bytes());
         if fits && self.bytes > self.granted_bytes {
             self.granted_bytes = self.bytes + STEP_BYTES;
-            // The pieces are in memory already, and are freed as the collection grows.
+            // Count only the additional memory. The buffers of the collected elements are already allocated,
+            // and are freed while the stored collection grows.
             let as_collection = self.stored_bytes() - self.bytes + self.rounding_bytes;
             fits = data.may_grow_by(new_bytes + STEP_BYTES + as_collection);
         }
         if fits { Ok(()) } else { Err(CommandError::Oom) }
     }
 
-    /// About how much memory the result takes, now or as a collection.
+    /// Estimates the memory that the result will take as a stored collection, including the overhead of each
+    /// element.
     fn stored_bytes(&self) -> usize {
         let overhead = match self.collection {
             Collection::List => 0,

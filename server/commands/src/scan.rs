@@ -105,8 +105,8 @@ pub fn reply_page(reply: &mut ReplyWriter<'_>, elements: impl FnOnce(&mut Page<'
 /// The number of bits in a cursor. It is limited because JavaScript and Lua store a cursor in a double.
 pub const BITS: u32 = f64::MANTISSA_DIGITS;
 
-/// As [`reply_page`], for the elements of one key. `elements` also gets the position that `cursor` stands
-/// for, and returns the next position.
+/// As [`reply_page`], for HSCAN, SSCAN and ZSCAN. The client's `cursor` is decoded to a scan position, which
+/// is passed to `elements`. `elements` returns the next position.
 pub fn reply_elements(
     reply: &mut ReplyWriter<'_>,
     cursor: u64,

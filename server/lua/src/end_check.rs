@@ -9,7 +9,8 @@ use mlua::Error;
 
 use crate::scripts::RunningScript;
 
-/// Number of values after which a function that converts them checks whether the script must end.
+/// A function that converts many values checks whether the script must end each time it has converted this
+/// many.
 pub const STEPS_PER_CHECK: usize = 1024;
 
 thread_local! {
@@ -45,7 +46,8 @@ pub fn check() -> mlua::Result<()> {
     why.map_or(Ok(()), |why| Err(Error::external(Refused(why))))
 }
 
-/// Ends the script of this thread with `error` if it has written, so that it is rolled back.
+/// If this thread's script has already written data, aborts the script with `error`, so that its writes are
+/// rolled back.
 pub fn abort_if_written(error: String) {
     RUNNING.with_borrow(|running| {
         if let Some(running) = running.as_ref().filter(|running| running.has_written()) {

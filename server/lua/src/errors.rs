@@ -19,8 +19,9 @@ thread_local! {
     static HAS_MET_OWN_LIMIT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Notes that the next error that this thread's script gets comes from a limit that Redis does not have. The
-/// error's text cannot be used to detect this, because a script may quote anything that its users have typed.
+/// Records that the next error in this thread's script is caused by a limit that holdfast has and Redis does
+/// not. The error's text cannot be used to detect this, because a script may put any user input into an
+/// error.
 pub fn note_own_limit() {
     HAS_MET_OWN_LIMIT.set(true);
 }
@@ -48,7 +49,7 @@ pub fn check_caught(error: &Value) -> mlua::Result<()> {
     end_check::check()
 }
 
-/// The reply for an error that no script could catch.
+/// Returns the error reply for a failure that the script had no chance to catch.
 pub fn own_text(error: &Error) -> CommandError {
     let text = message(error);
     CommandError::Text(if is_refusal(error) { text } else { format!("ERR {text}") }.into())

@@ -44,8 +44,8 @@ impl ScriptFlags {
         all.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name)
     }
 
-    /// Reads the flags in a script's first line, and returns them with the rest of the script. `None`: there
-    /// is no such line, and the script runs as before Redis 7.
+    /// Parses the flags in a script's `#!` line, and returns them with the rest of the script. The flags are
+    /// `None` if there is no such line. The script then behaves like scripts before Redis 7.
     ///
     /// # Errors
     /// When the line is malformed, or names an unknown engine, option or flag.
@@ -129,7 +129,7 @@ pub fn library_name(code: &[u8]) -> CommandResult<String> {
 /// A library.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Library {
-    /// Its text.
+    /// The library's source code.
     pub code: Arc<[u8]>,
     /// The SHA1 of the library's source code.
     pub sha: Sha,
@@ -140,7 +140,7 @@ pub struct Library {
 }
 
 impl Library {
-    /// The stored form.
+    /// Encodes the library in the form in which it is stored in a slot.
     pub fn to_bytes(&self) -> Vec<u8> {
         encode(&self.functions, &self.code)
     }
@@ -152,7 +152,7 @@ impl Library {
     }
 }
 
-/// All libraries, as of one state of the slots.
+/// All function libraries, as they were stored at one point in time.
 #[derive(Debug, Default)]
 pub struct LibrarySet {
     /// The version of the slots' system database ([`holdfast_storage::slots::Slots::system_version`]).

@@ -35,7 +35,7 @@ pub fn check_scripts(lua: &Lua) -> mlua::Result<()> {
     static HANDLER: Once = Once::new();
     // SAFETY: `on_interrupt` is async-signal-safe; see its documentation.
     HANDLER.call_once(|| unsafe { set_interrupt_handler(on_interrupt) });
-    // Coroutines inherit only a global hook.
+    // Install the hook as a global hook, because coroutines inherit no other kind of hook.
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(INSTRUCTIONS), |lua, _| {
         // Restore the normal interval, which an interrupt has set to one instruction.
         set_checks(ffi::LUA_MASKCOUNT, INSTRUCTIONS);

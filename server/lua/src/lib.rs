@@ -24,7 +24,7 @@ pub mod end_check;
 pub mod errors;
 /// The functions that our edits of Lua call.
 mod callbacks;
-/// Ends scripts whose single steps take long.
+/// Interrupts scripts in which a single instruction takes a long time.
 pub mod interrupt;
 /// Strings and errors on Lua's stack.
 pub mod lua_stack;

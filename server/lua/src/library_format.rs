@@ -42,7 +42,7 @@ pub struct FunctionInfo {
     pub flags: ScriptFlags,
 }
 
-/// The stored form of a library with these functions and this text.
+/// Encodes a library, given its functions and its source code, in the form in which it is stored.
 pub fn encode(functions: &[FunctionInfo], code: &[u8]) -> Vec<u8> {
     let mut bytes = vec![STORED_VERSION];
     let contents = (functions, serde_bytes::Bytes::new(code));
@@ -50,14 +50,15 @@ pub fn encode(functions: &[FunctionInfo], code: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Reads the stored form: the functions and the text. `None`: this version does not know the format.
+/// Decodes a stored library into its functions and its source code. Returns `None` if this version of
+/// holdfast does not support the format.
 pub fn decode(bytes: &[u8]) -> Option<(Vec<FunctionInfo>, Vec<u8>)> {
     let (&STORED_VERSION, contents) = bytes.split_first()? else { return None };
     let (functions, code): (_, serde_bytes::ByteBuf) = message_pack::decode(contents).ok()?;
     Some((functions, code.into_vec()))
 }
 
-/// The dump of libraries with these texts.
+/// Builds the payload of FUNCTION DUMP from the source code of each library.
 pub fn encode_dump<'a>(codes: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut bytes = Vec::new();
     for code in codes {
@@ -70,7 +71,8 @@ pub fn encode_dump<'a>(codes: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     bytes
 }
 
-/// The texts of the libraries in a dump. `None` when it is damaged, or of another version.
+/// Returns the source code of each library in a payload of FUNCTION DUMP. Returns `None` if the payload is
+/// damaged, or has a different format version.
 pub fn decode_dump(payload: &[u8]) -> Option<Vec<&[u8]>> {
     let (contents, crc) = payload.split_last_chunk::<4>()?;
     let (version, mut left) = contents.split_last()?;

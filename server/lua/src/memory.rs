@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use holdfast_storage::platform::heap;
 use mlua::{Lua, WeakLua};
 
-/// The limit of one state while the node has no `maxmemory`, and outside scripts.
+/// The memory limit of one Lua state. It applies if the node has no `maxmemory`, and whenever no script is
+/// running.
 pub const BYTES_MAX: usize = 512 << 20;
-/// No collection is started for less garbage than this. So this much garbage may remain in a Lua state after
-/// a script.
+/// Garbage collection is not triggered for fewer bytes of garbage than this. So up to this much garbage may
+/// remain in a Lua state after a script.
 const GARBAGE_BYTES: usize = 4 << 20;
 /// If more memory than this was freed, it is returned to the operating system before the script or its
 /// rollback allocates more.
@@ -39,7 +40,8 @@ struct Memory {
 }
 
 impl Memory {
-    /// Counts the state's memory and sets its limit. Returns both.
+    /// Measures the memory that the Lua state uses, and sets the state's memory limit. Returns the usage and
+    /// the limit.
     fn update(&mut self) -> (usize, usize) {
         let lua = self.lua.as_ref().and_then(WeakLua::try_upgrade);
         let used = lua.as_ref().map_or(0, Lua::used_memory);
@@ -48,7 +50,7 @@ impl Memory {
         if self.counted_bytes.saturating_sub(own) > PURGED_BYTES {
             heap::purge();
         }
-        // Small changes are skipped, to avoid contention on the total.
+        // Do not update the shared total for small changes, so that threads rarely contend for it.
         if own.abs_diff(self.counted_bytes) >= 4096 {
             TOTAL_BYTES.fetch_add(own.wrapping_sub(self.counted_bytes), Ordering::Relaxed);
             self.counted_bytes = own;
@@ -77,7 +79,7 @@ pub fn total_bytes() -> usize {
     TOTAL_BYTES.load(Ordering::Relaxed)
 }
 
-/// Sets this thread's state.
+/// Sets the Lua state whose memory is counted and limited on this thread.
 pub fn watch(lua: Option<&Lua>) {
     MEMORY.with_borrow_mut(|memory| {
         memory.lua = lua.map(Lua::weak);
@@ -110,7 +112,8 @@ pub fn buffer_bytes_max() -> Option<usize> {
     })
 }
 
-/// Collects garbage if half of the memory that the last collection left free is in use again.
+/// Collects garbage when memory is getting short: when half of the memory that was free after the last
+/// collection has been allocated again.
 pub(crate) fn collect_if_short(lua: &Lua) -> mlua::Result<()> {
     collect_above(lua, |free_bytes| GARBAGE_BYTES.max(free_bytes / 2)).map(drop)
 }
@@ -122,7 +125,8 @@ pub(crate) fn collect_if_short(lua: &Lua) -> mlua::Result<()> {
 /// When the collection fails.
 pub fn end_work(lua: &Lua) -> mlua::Result<usize> {
     MEMORY.with_borrow_mut(|memory| (memory.shared_bytes, memory.outside_bytes) = (None, 0));
-    // A collection during the script has counted the script's own values as live.
+    // Reset the size of the live data. If garbage was collected during the script, that size includes the
+    // script's own values, which are garbage now.
     if lua.used_memory() > BYTES_MAX / 16 {
         MEMORY.with_borrow_mut(|memory| memory.live_bytes = 0);
     }
@@ -134,7 +138,8 @@ fn collect_above(lua: &Lua, growth_max: impl FnOnce(usize) -> usize) -> mlua::Re
     if used - live <= growth_max(limit.saturating_sub(live)) {
         return Ok(used);
     }
-    // A collection allocates, too, when it shrinks Lua's table of strings.
+    // Remove the memory limit during the collection, because the collector itself allocates memory when it
+    // shrinks Lua's table of strings.
     lua.set_memory_limit(0)?;
     let collected = lua.gc_collect();
     let (used, _) = MEMORY.with_borrow_mut(|memory| {

@@ -7,7 +7,8 @@ use smallvec::SmallVec;
 
 /// Formats a number as a command argument: the shortest text that parses back to the same number.
 pub fn argument(number: f64) -> SmallVec<[u8; 32]> {
-    // Unlike in a reply, zero has no sign here, and NaN has one.
+    // In a command argument, unlike in a reply, zero is written without a sign, and a negative NaN is written
+    // with one.
     if number.is_nan() && number.is_sign_negative() {
         return SmallVec::from_slice(b"-nan");
     }

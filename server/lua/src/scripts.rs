@@ -153,7 +153,7 @@ pub struct TimeLimit {
     /// The maximum to which `ms` may be raised by the extra time that a script gets for the data it touches
     /// ([`RunningScript::set_earned_ms`]).
     pub ms_max: u64,
-    /// The setting that gives this limit, for the error.
+    /// The name of the setting that defines this limit. The error message names it.
     pub setting: &'static str,
 }
 
@@ -174,10 +174,11 @@ pub struct RunningScript {
     kind: CodeKind,
     /// Whether a command that the script called is still running.
     is_in_command: AtomicBool,
-    /// The script's processor time when [`Scripts::is_stuck`] last found it running a command, ms; 0: never.
+    /// The script's processor time in ms when [`Scripts::is_stuck`] last found the script running a command.
+    /// 0 means that this has never happened.
     seen_in_command_ms: AtomicU64,
-    /// The thread's processor time when the script was first counted in `long_running`, ms. That clock costs
-    /// a system call, so short scripts do not read it.
+    /// The thread's processor time in ms when the script was first counted in `long_running`. Reading the
+    /// processor time costs a system call, so it is not read for short scripts.
     counted_from_ms: OnceLock<u64>,
     long_running: Arc<AtomicUsize>,
 }
@@ -199,7 +200,8 @@ impl RunningScript {
         self.stage.fetch_max(WRITES, Ordering::Relaxed);
     }
 
-    /// Sets the time that the script gets beyond its limit, for the data that it has touched.
+    /// Sets the extra time by which the script's time limit is extended. A script earns this time by the
+    /// amount of data that it reads and writes.
     pub fn set_earned_ms(&self, ms: u64) {
         self.earned_ms.store(ms, Ordering::Relaxed);
     }
@@ -336,14 +338,15 @@ pub struct Scripts {
     removals: AtomicU64,
     /// See [`Self::stored_version`].
     stored_version: AtomicU64,
-    /// The number of the last SCRIPT FLUSH in the log that this cache has followed.
+    /// The number of the last logged SCRIPT FLUSH that has been applied to this cache.
     last_flush: AtomicI64,
     /// Scripts from EVAL that were removed because there were too many.
     pub evicted: AtomicU64,
     running: Mutex<Vec<Arc<RunningScript>>>,
     /// How many scripts have run for longer than [`LONG_MS`].
     long_running: Arc<AtomicUsize>,
-    /// Whether a script uses keys of several slots, by the hash of its name; see [`Self::note_slots`].
+    /// For each script, whether it uses keys of several slots. The map's key is the hash of the script's
+    /// name; see [`Self::note_slots`].
     use_several_slots: Mutex<HashMap<u64, bool>>,
 }
 
@@ -427,7 +430,7 @@ impl Scripts {
         self.removals.fetch_add(1, Ordering::Release);
     }
 
-    /// The version of the stored scripts that the cache has.
+    /// The version of the scripts in the log (those of SCRIPT LOAD) from which the cache was last updated.
     pub fn stored_version(&self) -> u64 {
         self.stored_version.load(Ordering::Acquire)
     }
@@ -444,8 +447,8 @@ impl Scripts {
         }
     }
 
-    /// Notes that the log has no room for a script. Returns `true` if this is the first time since the last
-    /// flush.
+    /// Records that a loaded script could not be stored in the log, because the space for scripts is used up.
+    /// Returns `true` if this is the first such case since the last SCRIPT FLUSH.
     pub fn is_first_overflow(&self) -> bool {
         !std::mem::replace(&mut self.known.lock().has_overflowed, true)
     }
@@ -488,7 +491,8 @@ impl Scripts {
         self.begin_with_limits([TimeLimit { ms: limit_ms, ms_max: 0, setting: "its limit" }; 2], kind, None)
     }
 
-    /// For other work that keeps slots locked: makes [`Self::has_long_running`] true until the guard drops.
+    /// Registers long work that is not a script but also keeps slots locked. [`Self::has_long_running`]
+    /// returns `true` until the guard is dropped.
     pub fn begin_long_work(&self) -> RunningGuard<'_> {
         let running = self.begin(0, CodeKind::Library);
         running.count_as_long_running();
@@ -530,9 +534,9 @@ impl Scripts {
         }
     }
 
-    /// Whether a script still runs long after it had to end, which happens because a single call of a C
-    /// function cannot be interrupted. Time spent in its commands does not count. Call once a second, with
-    /// [`ThreadId::processor_ms`].
+    /// Whether any script is still running long after it should have ended. This can happen because a single
+    /// call of a C function cannot be interrupted. Time that the script spends in Redis commands does not
+    /// count. Call this once a second, and pass [`ThreadId::processor_ms`].
     pub fn is_stuck(&self, processor_ms: impl Fn(ThreadId) -> u64) -> bool {
         const MORE_MS: u64 = 30_000;
         let is_stuck = |running: &Arc<RunningScript>| {

@@ -11,7 +11,8 @@ use crate::scripts::RunningScript;
 
 /// Deepest nesting of tables in a reply.
 const DEPTH_MAX: usize = 128;
-/// Longest reply in bytes. The reply for a table that contains itself several times would never end.
+/// The maximum size of a reply in bytes. Without a limit, the reply for a table that contains several
+/// references to itself would practically never end.
 const BYTES_MAX: usize = 512 << 20;
 
 /// The limits that stop a reply which would not end by itself.

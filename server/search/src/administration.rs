@@ -129,7 +129,7 @@ pub fn dropindex(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let arguments = context.call.arguments;
     let mut options = OptionReader::new(&arguments[2..]);
     let deletes_keys = options.takes("DD");
-    // Some libraries send an empty word in the place of DD.
+    // Ignore empty arguments, because some client libraries send an empty string when DD is not wanted.
     if let Some(word) = options.rest().iter().find(|word| !word.is_empty()) {
         return Err(unsupported(word, "in FT.DROPINDEX"));
     }

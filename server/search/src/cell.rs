@@ -60,7 +60,7 @@ impl Cell {
         if let Self::Text(text) = self { text.len() + 2 * size_of::<usize>() } else { 0 }
     }
 
-    /// Missing values come last in both directions.
+    /// Compares two cells for sorting. Missing values come last in both ascending and descending order.
     pub fn order(&self, other: &Self, is_descending: bool) -> Ordering {
         if is_descending && !self.is_missing() && !other.is_missing() {
             other.cmp(self)

@@ -29,11 +29,12 @@ pub struct SearchContext<'a, 'c, 's> {
     pub call: &'a mut DataContext<'c, 's>,
     /// The node's indexes.
     pub indexes: &'a Indexes,
-    /// Bytes of memory that all indexes together may take while one is built.
+    /// The memory in bytes that all indexes together may take. Building an index stops at this limit.
     pub room_bytes: u64,
     /// Bytes of memory that a new index or cursor may take.
     pub free_bytes: u64,
-    /// Set within a transaction or script. See [`Indexes::drop_cursors_of`].
+    /// Identifies the transaction or script that runs the search; `None` if there is none. See
+    /// [`Indexes::drop_cursors_of`].
     pub origin: Option<Origin>,
     /// The limit at which a search is aborted.
     pub limit: Limit<'a>,
@@ -41,7 +42,7 @@ pub struct SearchContext<'a, 'c, 's> {
     pub check_prefix: &'a dyn Fn(&str, bool) -> CommandResult,
 }
 
-/// The error of FT.SEARCH and FT.AGGREGATE.
+/// The error with which FT.SEARCH and FT.AGGREGATE reply if the index does not exist.
 pub(crate) fn no_such_index(name: &[u8]) -> CommandError {
     refused_in_known_words(format_args!("{}: no such index", shown(name)))
 }

@@ -30,11 +30,11 @@ pub(crate) struct Rows {
     pub rows: std::vec::IntoIter<Row>,
     /// How many rows there were before any limit was applied.
     pub total: usize,
-    /// Missing values are written as nulls instead of being left out, as for the names of groups.
+    /// Whether missing values are written as nulls instead of being left out. This is the case after GROUPBY.
     pub shows_missing: bool,
 }
 
-/// Which client's transaction or script has run a search, and when.
+/// Identifies a search that a transaction or script has run, by the client and the time.
 #[derive(Clone, Copy)]
 pub struct Origin {
     /// The client's id.
@@ -69,8 +69,8 @@ impl Row {
 }
 
 impl Rows {
-    /// Writes and removes up to `most` rows. Returns whether there were that many: as in the search module, a
-    /// cursor ends only with a page that is not full.
+    /// Writes up to `most` rows to the reply, and removes them. Returns `true` if the page is full. As in
+    /// Redis's search module, a cursor ends only after a page that is not full.
     pub fn write(&mut self, reply: &mut ReplyWriter<'_>, most: usize) -> bool {
         let count = most.min(self.rows.len());
         let written = write_results(reply, [self.total, count, count], |reply| {

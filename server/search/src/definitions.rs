@@ -108,7 +108,8 @@ impl Definitions {
         self.0.as_ref().map_or(0, Json::text_bytes)
     }
 
-    /// Stores an entry in the definitions that the command [holds](Self::hold).
+    /// Adds or replaces an index definition or an alias. The command must have locked the definitions with
+    /// [`Self::hold`].
     pub(crate) fn put(
         self,
         data: &mut LockedSlots<'_>,
@@ -138,7 +139,7 @@ impl Definitions {
     }
 }
 
-/// Checks the words of an FT.CREATE.
+/// Checks that these words are a valid FT.CREATE command.
 ///
 /// # Errors
 /// The error that a node would reply with.

@@ -51,8 +51,9 @@ pub(crate) struct Document {
     pub values: Box<[Value]>,
     /// For each sortable tag or text field, the field's number and its first string.
     sort_keys: Box<[(usize, Box<[u8]>)]>,
-    /// The time from which the key can match, in milliseconds since 1970. This is when the last field whose
-    /// value cannot be indexed expires, or 0 if there is no such field.
+    /// The time from which the key can match a query, in milliseconds since 1970. A field with an invalid
+    /// value keeps the key from matching until that field expires. So this is the latest expiry time of such
+    /// fields, or 0 if there are none.
     start_ms: u64,
     /// When the key expires, in milliseconds since 1970.
     end_ms: u64,
@@ -63,7 +64,8 @@ pub(crate) struct Document {
     /// The key's fields exceed [`SOURCE_BYTES_MAX`], or evaluating their paths exceeded the work budget. All
     /// values then count as missing.
     pub is_too_large: bool,
-    /// Set and read under the lock of the key's slot.
+    /// Whether the key has changed since this document was read from it. The flag is set and read only while
+    /// the key's slot is locked.
     is_replaced: AtomicBool,
 }
 
@@ -157,8 +159,8 @@ impl Document {
         (self.start_ms..self.end_ms).contains(&now_ms)
     }
 
-    /// The time from which it depends on the clock whether the document matches a query. This is usually the
-    /// earliest expiry time of the key or of one of its fields.
+    /// The earliest time at which the document may start or stop matching a query without being written to.
+    /// This is usually the earliest expiry time of the key or of one of its fields.
     pub fn due_ms(&self) -> Option<u64> {
         if self.start_ms > 0 {
             return Some(0);
@@ -300,7 +302,7 @@ impl Reader<'_> {
     }
 }
 
-/// A tag as the index compares it.
+/// Converts a tag to the normalized form in which the index stores and compares it.
 pub(crate) fn normal_tag(field: &Field, tag: &[u8]) -> Box<[u8]> {
     if field.has(Flag::CaseSensitive) { tag.into() } else { lower_case(tag) }
 }

@@ -23,7 +23,7 @@ use crate::index::Index;
 use crate::options::shown;
 use crate::schema::Schema;
 
-/// About how many keys are read under one lock of a slot.
+/// The approximate number of keys that the index builder reads each time it locks a slot.
 const KEYS_PER_VISIT: usize = if cfg!(test) { 2 } else { 64 };
 
 /// The indexes of a node.
@@ -53,8 +53,8 @@ pub(crate) struct Entry {
     pub schema: Arc<Schema>,
     pub index: Index,
     pub stage: Stage,
-    /// Changes each time the index starts again from empty. The documents that the index had before are not
-    /// marked as replaced in that case.
+    /// A number that changes whenever the index is cleared to be rebuilt. Searches must check it, because
+    /// clearing the index does not mark its old documents as replaced.
     pub generation: u64,
     /// The LSN at the end of the newest change that the index contains.
     pub lsn: Lsn,
@@ -88,9 +88,10 @@ pub struct IndexStatus {
     pub problem: Option<(String, &'static str)>,
 }
 
-/// What a write or the builder has read of a key.
+/// The result of reading a key for an index: its document, the reason why it cannot be indexed, or `None` if
+/// there is nothing to index.
 type Read = Option<Result<Document, String>>;
-/// The keys of a slot that concern an index.
+/// The keys of a slot that an index covers, each with the result of reading it.
 type Found = Vec<(Box<[u8]>, Read)>;
 
 impl Entry {
@@ -108,7 +109,8 @@ impl Entry {
         let index = std::mem::take(&mut self.index);
         free_later(index, bytes);
         *generations += 1;
-        // The log may have been cut off before the old LSN. All slots are read again.
+        // Reset the LSN, because the log may have been truncated below the old one. The rebuild reads all
+        // slots again, and finds the right LSN there.
         self.lsn = Lsn::ZERO;
         self.stage = stage;
         self.generation = *generations;
@@ -171,7 +173,7 @@ impl Indexes {
         }
     }
 
-    /// Changes an index, and counts its memory again.
+    /// Applies `change` to an index, and updates the total memory usage of the indexes.
     fn counting(&self, entry: &mut Entry, change: impl FnOnce(&mut Entry)) {
         let before = entry.index.memory_bytes() as u64;
         change(entry);
@@ -190,7 +192,8 @@ impl Indexes {
         self.drop_cursors(|_, end_ms| end_ms <= now_ms);
     }
 
-    /// Frees the cursors of a request that is going to be run again. Its client never learns their numbers.
+    /// Frees the cursors that a request has created, because the request is going to be retried. The client
+    /// never received the ids of these cursors.
     pub fn drop_cursors_of(&self, client: u64, since_ns: u64) {
         self.drop_cursors(|cursor, _| {
             cursor.origin.is_some_and(|origin| origin.client == client && origin.at_ns >= since_ns)
@@ -217,7 +220,7 @@ impl Indexes {
         self.state.read().entries.values().map(status).collect()
     }
 
-    /// Keeps the indexes whose definitions are unchanged.
+    /// Switches to new index definitions. An index whose definition is unchanged keeps its contents.
     fn redefine(&self, state: &mut State, definitions: Definitions) {
         let before = std::mem::replace(&mut state.definitions, definitions);
         let State { definitions, entries, generations, .. } = state;
@@ -280,8 +283,9 @@ impl Indexes {
         })
     }
 
-    /// Reads about `keys_max` keys into the index with this name, or into any. Returns `false` if it had to
-    /// stop because another command holds a slot. Several threads may do that at once.
+    /// Continues building the index with this name, or any unbuilt index if `name` is `None`, by reading
+    /// about `keys_max` keys. Returns `false` if it had to stop because another command has locked a slot.
+    /// Several threads may call this at the same time.
     pub fn build(
         &self,
         data: &mut LockedSlots<'_>,
@@ -295,11 +299,12 @@ impl Indexes {
         while visits / VISITS_PER_KEY < keys_max
             && let Some(mut walk) = self.next_unbuilt(name, room_bytes)
         {
-            // An index that was too large has ignored all writes. It must follow them before a slot is read.
+            // An index that did not fit into memory has been ignoring all writes. It must start to track
+            // writes again before the first slot is read.
             if walk.from != walk.next && !self.add_built(&mut walk, Vec::new(), room_bytes) {
                 continue;
             }
-            // The lock is taken only for a slot with documents, and at the end.
+            // The lock of the indexes is taken only to add a slot's documents, and when this pass ends.
             while let Stage::Building(id, cursor) = walk.next {
                 walk.is_uncommitted |= data.has_changes() && data.holds(id);
                 let visited = data.visit_for_index(id, |slot| {
@@ -357,7 +362,7 @@ struct Walk {
     /// `from` is the stage that the index has reached, and `next` is the stage that this walk has reached.
     from: Stage,
     next: Stage,
-    /// The end of the newest change in the slots so far.
+    /// The LSN at the end of the newest change in the slots that have been read so far.
     lsn: Lsn,
     /// One of the slots read so far has uncommitted changes of the command that runs this walk.
     is_uncommitted: bool,
@@ -398,7 +403,7 @@ impl Indexer for Indexes {
         let mut keys = smallvec::SmallVec::<[_; 2]>::from_iter(keys);
         let mut seen = foldhash::HashSet::default();
         if keys.len() > 1 {
-            // The order of the keys determines the numbers of their documents.
+            // Sort the keys, because documents are numbered in the order in which their keys are added.
             keys.sort_unstable_by_key(|(order, ..)| *order);
             keys.retain(|(_, key, _)| seen.insert(*key));
         }
@@ -432,7 +437,8 @@ impl Indexer for Indexes {
         for entry in entries.values_mut().filter(|_| is_replaced || were_shown) {
             match is_replaced {
                 true => self.counting(entry, |entry| entry.begin_anew(Stage::FIRST, generations)),
-                // The builder will find this LSN in the slots.
+                // The build has not begun, so the LSN need not be recorded here. The builder will get it from
+                // the slots.
                 false if entry.stage == Stage::FIRST => {}
                 false => entry.lsn = entry.lsn.max(lsn.unwrap_or_default()),
             }

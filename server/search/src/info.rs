@@ -90,8 +90,8 @@ fn describe_field(field: &Field) -> Item {
     Item::Field(pairs, field.flag_names())
 }
 
-/// node-redis reads the first 25 items by their position. So the sizes of structures that only the search
-/// module has are there, too, as zeros.
+/// Builds the reply of FT.INFO. node-redis reads the first 25 items by their position. So the reply also
+/// contains the sizes of structures that exist only in Redis's search module, with the value 0.
 fn describe(schema: &Schema, entry: &Entry, cursors: usize, now_ms: u64) -> Item {
     let index = &entry.index;
     let zero = || Item::Count(0);
@@ -157,8 +157,7 @@ fn describe(schema: &Schema, entry: &Entry, cursors: usize, now_ms: u64) -> Item
 
 /// FT.INFO index
 ///
-/// FT.INFO. The command waits until the index is built, because client libraries use `num_docs` to number new
-/// keys.
+/// The command waits until the index is built, because client libraries use `num_docs` to number new keys.
 pub fn info(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let schema = context
         .schema(context.call.arguments[1])?

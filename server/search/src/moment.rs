@@ -87,7 +87,8 @@ impl<'m> Moment<'m> {
     }
 }
 
-/// The first `count` items by their keys. Those with equal keys keep their order.
+/// Returns the first `count` items in the order of their sort keys. Items with equal sort keys keep their
+/// order.
 pub(crate) fn first_of<K, T>(
     items: Vec<(K, T)>,
     count: usize,
@@ -118,7 +119,8 @@ impl SearchContext<'_, '_, '_> {
         let start = self.call.reply.position();
         let mut now_ms = self.call.data.now_ms();
         let limit = self.limit;
-        // The time stands still in a transaction or script, and for a command that writes.
+        // The time that decides which keys have expired must not advance within a transaction or script, or
+        // in a command that writes.
         let is_frozen = self.origin.is_some() || self.call.data.holds_any();
         // From the previous attempt: the generation of the index, the matches, and what has changed since.
         let mut earlier = None;

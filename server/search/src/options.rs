@@ -13,7 +13,7 @@ pub(crate) fn refused_in_known_words(text: impl Display) -> CommandError {
     CommandError::Text(text.to_string().into())
 }
 
-/// The beginning of a word, for an error.
+/// Returns the first 128 bytes of an argument as text, to be quoted in an error message.
 pub(crate) fn shown(word: &[u8]) -> String {
     String::from_utf8_lossy(&word[..word.len().min(128)]).into_owned()
 }
@@ -59,7 +59,7 @@ pub(crate) trait SearchOptions<'a> {
         self.several(option, count).map(OptionReader::new)
     }
 
-    /// The argument of LANGUAGE.
+    /// Reads the argument of LANGUAGE, and checks that it is `english`.
     fn english(&mut self) -> CommandResult {
         match self.value_of("LANGUAGE")? {
             language if is(language, "english") => Ok(()),

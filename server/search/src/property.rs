@@ -13,7 +13,7 @@ use crate::moment::{Moment, Stop};
 use crate::query::{Probe, Query};
 use crate::schema::{Flag, Kind, Schema};
 
-/// Most properties that one command may name.
+/// The maximum number of properties that one command may name.
 pub(crate) const PROPERTIES_MAX: usize = 1024;
 
 pub(crate) enum Property {
@@ -22,13 +22,13 @@ pub(crate) enum Property {
     Distance(Rc<Probe>),
     /// The first number of a numeric field.
     Number(usize),
-    /// What the index keeps of a sortable field.
+    /// The sort key that the index stores for a SORTABLE field.
     SortKey(usize),
     /// A field of the hash.
     Field(Vec<u8>),
     /// The first value at a path in the document.
     Path(Path),
-    /// The text of the document.
+    /// The whole JSON text of the document.
     Whole,
 }
 
@@ -46,13 +46,14 @@ impl Property {
             _ if schema.is_of_json && (source.starts_with(b"$") || schema.field(name).is_some()) => {
                 Self::Path(Path::parse(source).map_err(CommandError::err)?)
             }
-            // No document has that.
+            // Any other name is treated as a hash field. A JSON document has no hash fields, so the value is
+            // then missing.
             _ => Self::Field(source.to_vec()),
         })
     }
 
-    /// As [`Self::stored`], but from the index if that has the value. `None` for a name that is neither a
-    /// distance nor a field of the index.
+    /// As [`Self::stored`], but the property is read from the index if the index stores its value. Returns
+    /// `None` if `name` is neither a distance nor a field of the index.
     pub fn indexed(name: &[u8], schema: &Schema, query: &Query) -> CommandResult<Option<Self>> {
         let is_distance = query.distances.iter().any(|(own, _)| own == name);
         match schema.field(name).map(|number| (number, &schema.fields[number])) {

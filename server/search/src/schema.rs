@@ -9,7 +9,8 @@ use crate::vector::Space;
 use crate::words::{Stopwords, folded};
 
 const FIELDS_MAX: usize = 256;
-/// Each write of a hash or a document is compared with all prefixes.
+/// The maximum number of key prefixes of an index. It is limited because each write to a hash or a JSON
+/// document compares its key with all prefixes.
 const PREFIXES_MAX: usize = 256;
 
 /// The definition of one index.
@@ -26,7 +27,7 @@ pub(crate) struct Schema {
 }
 
 pub(crate) struct Field {
-    /// Its name in queries.
+    /// The name by which queries refer to the field.
     pub name: String,
     /// The name of the hash's field, or the text of `path`.
     pub source: String,
@@ -43,16 +44,16 @@ pub(crate) enum Kind {
     Vector(Space),
 }
 
-/// An option of a field that has no argument.
+/// An option of a field in FT.CREATE that takes no argument, such as SORTABLE.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flag {
     CaseSensitive,
     /// The index keeps the value for sorting, in lower case.
     Sortable,
-    /// Not in lower case.
+    /// UNF: the value that is kept for sorting is not converted to lower case.
     Unnormalized,
     NoStem,
-    /// No query finds the field's values.
+    /// NOINDEX: the field's values are not indexed, so queries cannot match them.
     NoIndex,
     /// Only a hint: suffix searches also work without this flag.
     WithSuffixTrie,

@@ -70,7 +70,7 @@ impl<'a> Request<'a> {
             match &word.to_ascii_uppercase()[..] {
                 b"NOCONTENT" => has_contents = false,
                 b"WITHSCORES" => has_scores = true,
-                // The count is always exact.
+                // These options are ignored, because the number of matches is always exact.
                 b"WITHCOUNT" | b"WITHOUTCOUNT" => {}
                 b"RETURN" => returned = Some(options.list("RETURN")?),
                 b"FILTER" => settings.filters.push(options.several("FILTER", 3)?),
@@ -115,7 +115,8 @@ impl<'a> Request<'a> {
                 }
             }
             None => {
-                // A hash has the field already, unless the index calls it by another name.
+                // The reply includes the SORTBY field. It need not be added for a hash, whose fields are all
+                // returned anyway, unless the index gives the field an alias.
                 let is_alias = |name| {
                     schema
                         .field(name)

@@ -9,13 +9,15 @@ use holdfast_storage::platform::vectors::sum_of_products;
 /// The number of largest components that are kept as floats. Many models make a few components far larger
 /// than the rest, which would leave hardly any precision for the rest.
 const OUTLIERS: usize = 4;
-/// Four bytes for each of the [`Measures`], then for the value of each outlier, then for its position.
+/// The size of a sketch's header. The header has four bytes for each of the [`Measures`], followed by the
+/// values of the [`OUTLIERS`] largest components, and then by their positions.
 const HEAD_BYTES: usize = 4 * (3 + 2 * OUTLIERS);
 /// An upper bound on the relative rounding error of a distance or product that is summed in 32-bit floats.
 pub(crate) const ROUNDING: f64 = 1e-4;
 /// An upper bound on the error that the underflow of floats causes.
 const UNDERFLOW: f64 = 1e-25;
-/// The products of longer vectors may overflow.
+/// The greatest Euclidean length of a vector for which the error bounds hold. Inner products of longer
+/// vectors may overflow.
 const LENGTH_MAX: f64 = 1e15;
 
 /// The sketch of a query's vector, with two bytes for each component.
@@ -73,7 +75,7 @@ impl QuerySketch {
         Self(measures, integers.into())
     }
 
-    /// Bytes of the sketch of a document's vector.
+    /// The size in bytes of the sketch of a document's vector that this query can be compared with.
     pub fn other_bytes(&self) -> usize {
         HEAD_BYTES + self.1.len()
     }
@@ -90,7 +92,7 @@ impl QuerySketch {
         let sum = sum_of_products(integers, bytes);
         let of_outlier = |at: usize| f64::from(integers[word(3 + OUTLIERS + at) as usize]) * float(3 + at);
         let product = own.scale * (other.scale * f64::from(sum) + (0..OUTLIERS).map(of_outlier).sum::<f64>());
-        // By the Cauchy-Schwarz inequality.
+        // An upper bound on the error of the inner product, which follows from the Cauchy-Schwarz inequality.
         let lost = (own.length + own.error) * other.error + own.error * other.length;
         let rounded = ROUNDING * (own.length + own.error) * other.length + UNDERFLOW;
         (product + lost + rounded, own.length * own.length + other.length * other.length)

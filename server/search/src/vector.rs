@@ -47,7 +47,7 @@ const ENCODINGS: [(&str, Encoding); 6] = [
 const METRICS: [(&str, Metric); 3] =
     [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 
-/// A choice, with its name.
+/// One possible value of an option, together with its name in FT.CREATE.
 type Named<T> = (&'static str, T);
 
 fn choose<T: Copy>(
@@ -70,7 +70,8 @@ pub(crate) struct Space {
     encoding: Named<Encoding>,
     metric: Named<Metric>,
     pub dimensions: usize,
-    /// M and EF_CONSTRUCTION, which libraries compare with their own schema.
+    /// The values of M and EF_CONSTRUCTION. They have no effect, but client libraries read them from FT.INFO
+    /// and compare them with their own schema.
     pub hints: [usize; 2],
 }
 
@@ -240,12 +241,14 @@ fn distance<T: Component>(metric: Metric, one: &[T], other: &[T]) -> f64 {
         Metric::InnerProduct => 1.0 - sum_of(one, other, T::mul),
         Metric::L2 => sum_of(one, other, square),
         Metric::Cosine if is_zero(one) || is_zero(other) => 1.0,
-        // For vectors of length 1 this is 1 minus their product, but rounding cannot make it negative.
+        // For vectors of length 1, half the squared distance equals 1 minus the inner product. This form is
+        // used because rounding cannot make it negative.
         Metric::Cosine => (sum_of(one, other, square) / 2.0).min(2.0),
     }
 }
 
-/// The order of the additions is fixed, so all machines get the same sum.
+/// Sums `term` over all pairs of components. The order of the additions is fixed, so all machines get the
+/// same sum.
 fn sum_of<T: Component>(one: &[T], other: &[T], term: impl Fn(T, T) -> T) -> f64 {
     const LANES: usize = 32;
     with_wide_vectors(

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use rust_stemmers::{Algorithm, Stemmer};
 
-/// The words that the search module leaves out unless an index names others.
+/// The default stopwords of Redis's search module. They are not indexed, unless an index has its own
+/// STOPWORDS list.
 const STOPWORDS: [&str; 33] = [
     "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it", "no",
     "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these", "they", "this", "to",
@@ -47,7 +48,8 @@ pub(crate) fn folded(text: &str) -> String {
     if lower.contains('ς') { lower.replace('ς', "σ") } else { lower }
 }
 
-/// Bytes that are not UTF-8 stay as they are, so that binary tags differ.
+/// Converts to lower case. Bytes that are not valid UTF-8 are left unchanged, so that different binary tags
+/// stay different.
 pub(crate) fn lower_case(bytes: &[u8]) -> Box<[u8]> {
     match str::from_utf8(bytes) {
         Ok(text) if !text.is_ascii() => folded(text).into_bytes().into(),
@@ -71,7 +73,8 @@ pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = String> {
 }
 
 pub(crate) fn stem(word: &str) -> Cow<'_, str> {
-    /// No English word is longer, and the stemmer copies its word for each letter that it marks.
+    /// Words longer than this are not stemmed. No English word is that long, and stemming long words is slow,
+    /// because the stemmer copies the word for each letter that it marks.
     const BYTES_MAX: usize = 64;
     if word.len() > BYTES_MAX { word.into() } else { Stemmer::create(Algorithm::English).stem(word) }
 }
@@ -83,7 +86,7 @@ pub(crate) struct Analysed(String);
 impl Analysed {
     /// Adds the words of a string. Returns how many it has.
     pub fn add(&mut self, text: &[u8], stopwords: &Stopwords, with_stems: bool) -> usize {
-        /// The search module leaves shorter words as they are.
+        /// Words shorter than this are not stemmed, as in Redis's search module.
         const STEMMED_BYTES_MIN: usize = 4;
         if !self.0.is_empty() {
             self.push(WORD, GAP);
@@ -146,7 +149,8 @@ impl Analysed {
         self.marked(WORD, word).count() + by_stem
     }
 
-    /// Each word and its stem, with `None` between two strings.
+    /// Iterates over the words, each with its stem. `None` marks the boundary between two strings of an
+    /// array.
     pub fn places(&self) -> impl Iterator<Item = Option<(&str, &str)>> + Clone {
         self.0
             .split(WORD)

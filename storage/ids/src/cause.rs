@@ -9,10 +9,10 @@ pub enum Cause {
     NotJoined,
     /// The node has no contact with a majority of the metadata group's voters.
     Minority,
-    /// The node's copy of the registry is older than that of the voters.
+    /// The node's copy of the cluster's metadata (the registry) is older than the voters' copy.
     CatchingUpWithTheGroup,
-    /// The voters do not let the node serve: it is being replaced, or has been replaced and does not know it
-    /// yet.
+    /// The voters have not granted this master a lease, which it needs to serve clients. The master is being
+    /// replaced, or has been replaced and does not know it yet.
     NoLease,
     /// The node's data directory is a copy of a running node's directory.
     CopyOfNode,
@@ -26,13 +26,14 @@ pub enum Cause {
     DiskFailed,
     /// The node's files were deleted or moved while it ran.
     FilesDeleted,
-    /// The replica left the in-sync set by itself, because it stopped.
+    /// The replica was shut down, and therefore left the in-sync set (the replicas that writes wait for) of
+    /// its own accord.
     Left,
     /// The master has no connection to the replica.
     LinkDown,
     /// The replica receives a full copy of its master's data.
     FullCopy,
-    /// The replica's log accepts nothing more, or its disk syncs too slowly.
+    /// The replica's log does not accept any more records, or the replica's disk syncs too slowly.
     Disk,
     /// The replica is connected, but has sent nothing since the master last sent it something.
     Silent,

@@ -1,7 +1,8 @@
 //! Databases: separate keyspaces of one node, chosen by SELECT. A key's slot does not depend on its database.
 
-/// Number of databases that clients can use. The other databases are hidden. Hidden databases that have no
-/// name below are reserved for later versions, which could not take a database away from clients.
+/// The maximum number of databases that clients can use. Databases with higher numbers are hidden from
+/// clients. Some of them have no purpose yet. They are reserved now, because a later version could not take a
+/// database away from clients.
 pub const DATABASE_COUNT_MAX: usize = 240;
 
 /// The number of a database.
@@ -23,8 +24,8 @@ impl DatabaseId {
     /// Holds the values of which HF.RESTORE has received only some pieces so far. These values move with
     /// their slots, too.
     pub const UNFINISHED: Self = Self(252);
-    /// Holds the definitions of search indexes. The definitions are user data, so a standby and the archive
-    /// have them, and a flush of database 0 deletes them.
+    /// Holds the definitions of search indexes. The definitions count as user data, so they are copied to a
+    /// standby cluster and to the archive, and flushing database 0 deletes them.
     pub const INDEXES: Self = Self(251);
 
     /// Whether clients can select this database.

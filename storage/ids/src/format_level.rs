@@ -10,7 +10,8 @@ pub const NEEDS_NEWER: &str = "nothing is damaged, but this needs a newer holdfa
 pub const UPGRADE_UNFINISHED: &str =
     "this feature is disabled until the upgrade is finished: first run `holdfast upgrade finish`";
 
-/// The formats that a cluster or a lone node writes. A program reads all levels up to [`Self::newest`].
+/// A version number for all the formats that a cluster or a standalone node writes. A program can read all
+/// levels up to [`Self::newest`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct FormatLevel(pub u16);
 
@@ -21,7 +22,7 @@ impl FormatLevel {
     pub const FIRST: Self = Self(1);
     /// Version 1.1: JSON documents, and with them the definitions of indexes.
     pub const DOCUMENTS: Self = Self(2);
-    /// Version 1.1: echoes on the bus.
+    /// Version 1.1: the messages with which nodes test the network path to a master (echoes).
     pub const ECHOES: Self = Self(2);
     const NEWEST: Self = Self::DOCUMENTS;
     /// The level of the later version that tests simulate.

@@ -5,7 +5,7 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-/// The numbers that SELECT takes.
+/// The numbers of databases, as SELECT takes them.
 mod database;
 /// Slots: CRC16 of the key or its hash tag.
 mod slot;
@@ -15,7 +15,7 @@ mod position;
 mod identity;
 /// The part of a fencing token that all slots of a master share.
 mod token_base;
-/// One name for each reason why something is not healthy.
+/// The names of the reasons why a node, a replica or a cluster can be unhealthy.
 mod cause;
 /// Which formats a node may write.
 mod format_level;

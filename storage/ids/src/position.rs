@@ -71,15 +71,17 @@ number! {
 }
 
 impl Epoch {
-    /// Marks the epochs of a member's directory that an operator has detached from its cluster.
+    /// A flag in the epoch. It marks the epochs that a node begins after an operator has detached its data
+    /// directory from the cluster.
     const DETACHED: u64 = 1 << 62;
 
-    /// The epoch without its identity.
+    /// Returns only the epoch's number, without its random identity.
     pub const fn number(self) -> Self {
         if self.0 >> 32 == 0 { self } else { Self((self.0 & !Self::DETACHED) >> 32) }
     }
 
-    /// The epoch's identity; `None` for a plain number.
+    /// The random identity that distinguishes log epochs with the same number. `None` if this epoch is a
+    /// plain number.
     pub const fn identity(self) -> Option<u32> {
         if self.0 >> 32 == 0 { None } else { Some(self.0 as u32) }
     }
@@ -93,8 +95,9 @@ impl Epoch {
         }
     }
 
-    /// Returns a later log epoch that has a new identity, but almost always the same number. This is for the
-    /// starts of a node that numbers its epochs itself, because each new number uses up 2^32 fencing tokens.
+    /// Returns a later log epoch that has a new random identity, but almost always the same number. A node
+    /// that assigns its own epochs uses this each time it starts. It avoids raising the number, because each
+    /// new number uses up 2^32 fencing tokens.
     pub const fn branch(self, random: u32) -> Self {
         match self.identity() {
             Some(_) => Self(self.0 + 1 + (random >> 10) as u64),
@@ -124,7 +127,8 @@ pub struct LogPoint {
 }
 
 impl LogPoint {
-    /// The point as the metadata group counts it: without the epoch's identity.
+    /// Returns this position with the plain epoch number, as the metadata group uses it. The epoch's random
+    /// identity is removed.
     pub const fn numbered(self) -> Self {
         Self { epoch: self.epoch.number(), lsn: self.lsn }
     }
@@ -141,13 +145,14 @@ impl fmt::Display for LogPoint {
 pub enum CommitLimit {
     /// No record is committed, because another node may be the master.
     Nothing,
-    /// Records that are written here and that all other members of the in-sync set have.
+    /// A record is committed when this node has written it, and all other members of the in-sync set hold it.
     Written {
         /// The LSN up to which all other members have the log. It is the highest possible LSN when there are
         /// no other members.
         others: Lsn,
     },
-    /// Records that are durable here and that all other members of the in-sync set have.
+    /// A record is committed when this node has synced it to disk, and all other members of the in-sync set
+    /// hold it.
     Durable {
         /// The LSN up to which all other members have the log. It is the highest possible LSN when there are
         /// no other members.

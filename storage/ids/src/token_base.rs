@@ -22,15 +22,17 @@ const LAST_MS: u64 = ORIGIN_MS + (1 << 51) / PER_MS;
 /// What a master adds to its fencing tokens. Neither field may decrease from one master to the next.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct TokenBase {
-    /// The number of the last epoch that may have begun without some acknowledged writes, or a later one.
+    /// The number of the last epoch at whose start acknowledged writes may have been lost. A higher number is
+    /// also valid.
     pub epoch: Epoch,
     /// The highest plausible time that a clock has shown, in ms since 1970.
     pub clock_ms: u64,
 }
 
 impl TokenBase {
-    /// The base for a log in which every epoch counts as a possible loss of writes. Apart from the clock
-    /// part, it is at least the base of any master of `epoch`.
+    /// Returns the base for a log in which writes may have been lost at the start of every epoch. Apart from
+    /// the part that comes from the clock, the result is at least as high as the base of any master of
+    /// `epoch`.
     pub const fn of(epoch: Epoch) -> Self {
         Self { epoch: epoch.number(), clock_ms: 0 }
     }

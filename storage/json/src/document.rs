@@ -16,8 +16,8 @@ use crate::edit::{Edit, Misfit, Place, Step};
 use crate::scan::{Items, inner, is_container, joined, name_at, value_end};
 use crate::text::{Text, TextError};
 
-/// Maximum size of a new run (a block of small items), in bytes. A read or a change scans half of that on
-/// average.
+/// The maximum size in bytes of a new run (a block of small items). On average, a read or a change scans half
+/// of a run.
 const RUN_BYTES: usize = if cfg!(test) { 24 } else { 2048 };
 /// An array or object with more bytes than this is divided into parts.
 const BLOCK_BYTES: usize = 2 * RUN_BYTES;
@@ -43,7 +43,7 @@ pub(crate) struct Wide {
     /// The position in `parts` of the part with each number.
     positions: Vec<u32>,
     free_numbers: Vec<u32>,
-    /// The sum of [`Part::sizes`].
+    /// The sums of the text sizes and of the memory sizes of all parts; see [`Part::sizes`].
     sizes: [usize; 2],
 }
 
@@ -72,10 +72,11 @@ impl Json {
         Self::read(text.as_str())
     }
 
-    /// As [`Text::parse_stored`]. The checked copy of a large text is freed before its blocks are made.
+    /// Parses a stored text into a document, as [`Text::parse_stored`] does. To save memory, the temporary
+    /// copy that validating a large text produces is freed before the document's blocks are built.
     ///
     /// # Errors
-    /// The same.
+    /// As [`Text::parse_stored`].
     pub fn parse_stored(bytes: &[u8]) -> Result<Self, TextError> {
         let text = Text::parse_stored(bytes)?;
         match str::from_utf8(bytes) {
@@ -96,7 +97,7 @@ impl Json {
         wide.unwrap_or_else(|| Self::block(text.to_owned()))
     }
 
-    /// Bytes of its text.
+    /// The length of the document's text in bytes.
     pub fn text_bytes(&self) -> usize {
         match &*self.0 {
             Node::Block(text) => text.len(),
@@ -114,10 +115,10 @@ impl Json {
         2 * size_of::<usize>() + size_of::<Node>() + of_node
     }
 
-    /// Changes one place.
+    /// Applies an edit to the value at `place`.
     ///
     /// # Errors
-    /// When the change does not fit the document. The document is then unchanged.
+    /// When the edit cannot be applied to this document. The document is then unchanged.
     pub fn edit(&mut self, place: &Place, edit: &Edit<'_>) -> Result<(), Misfit> {
         let mut steps = Vec::from_iter(place.steps());
         if edit.fits_at_depth(steps.len()) { self.edit_at(&mut steps, edit) } else { Err(Misfit) }
@@ -171,7 +172,8 @@ fn read_wide(text: &str, start: usize) -> (usize, Option<Json>) {
     (end, parts.map(wide))
 }
 
-/// Divides the container that begins at `start`, if it has more than `bytes_min` bytes. Also returns its end.
+/// Divides the array or object that begins at `start` into parts, if it has more than `bytes_min` bytes.
+/// Returns the offset of its end, and the parts.
 fn read_parts(text: &str, start: usize, bytes_min: usize) -> (usize, Option<Vec<Part>>) {
     let is_object = text[start..].starts_with('{');
     let mut parts = Vec::new();
@@ -267,7 +269,8 @@ impl Wide {
         self.parts.partition_point(|part| part.first + part.count <= index)
     }
 
-    /// The position of the part that a step leads into, and the step within that part.
+    /// Finds the item that `step` selects. Returns the position of the part that contains the item, and the
+    /// step that selects the item within that part.
     pub fn locate<'n>(&self, step: Step<'n>) -> Option<(usize, Step<'n>)> {
         match step {
             Step::Index(index) if !self.is_object => {
@@ -368,7 +371,7 @@ impl Wide {
         let is_array = !self.is_object && values.as_str().starts_with('[');
         let end = start.checked_add(*removed).filter(|end| is_array && *end <= self.count()).ok_or(Misfit)?;
         let range = self.position_of(*start)..self.parts.partition_point(|part| part.first < end);
-        // Only a run of small items can have items on both sides of a bound of the range.
+        // A bound of the range can fall inside a part only if that part is a run of small items.
         let cut = |part: Option<&Part>, index: usize| {
             let mut items = Items::of(part?.run()?);
             Some([items.take_text(index - part?.first)?, items.rest()].map(str::to_owned))

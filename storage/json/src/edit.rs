@@ -13,12 +13,12 @@ use crate::text::{DEPTH_MAX, Text};
 pub enum Step<'n> {
     /// A step to a member of an object. The string is the compact text of the member's name, with the quotes.
     Name(&'n str),
-    /// To an element.
+    /// A step to the array element with this index.
     Index(usize),
 }
 
 impl Step<'_> {
-    /// The item of a container's text that this step leads to.
+    /// Finds the item that this step selects in the text of an array or object.
     pub(crate) fn find(self, text: &str) -> Option<Item<'_>> {
         match self {
             Self::Name(name) if text.starts_with('{') => Items::of(text).find(|item| item.name == name),
@@ -89,7 +89,7 @@ pub enum Edit<'t> {
     Splice {
         /// The index of the first element to replace. It may equal the array's length.
         start: usize,
-        /// How many.
+        /// The number of elements to remove.
         removed: usize,
         /// An array with the new elements.
         values: Cow<'t, Text>,
@@ -98,8 +98,8 @@ pub enum Edit<'t> {
     Append(Cow<'t, Text>),
 }
 
-/// The edit does not fit: the document lacks the place, has another type of value at the place, or would be
-/// nested too deeply.
+/// The error for an edit that cannot be applied: the place does not exist in the document, the value there
+/// has a different type, or the result would be nested too deeply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Misfit;
 

@@ -37,9 +37,9 @@ pub struct TextError(serde_json::Error);
 /// A JSON number.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Number {
-    /// From -2^63 to 2^64 - 1.
+    /// An integer from -2^63 to 2^64 - 1.
     Integer(i128),
-    /// Finite.
+    /// A finite floating-point number.
     Float(f64),
 }
 
@@ -100,7 +100,8 @@ impl Text {
         Some(Self { text, depth: 0 })
     }
 
-    /// An array. It may be one level deeper than [`DEPTH_MAX`], and then fits into no document.
+    /// Builds an array of these elements. The result may be nested one level deeper than [`DEPTH_MAX`], in
+    /// which case it cannot be stored in any document.
     pub fn array(elements: &[Self]) -> Self {
         let depth = 1 + elements.iter().map(Self::depth).max().unwrap_or(0);
         Self { text: joined(false, &Vec::from_iter(elements.iter().map(Self::as_str))), depth }
@@ -121,7 +122,7 @@ impl Text {
 struct Writer {
     out: String,
     bytes_max: usize,
-    /// The hashes of the names in the open objects.
+    /// The hashes of the member names of all objects that have been opened but not yet closed.
     names: Vec<u64>,
     depth: usize,
     deepest: usize,
@@ -142,7 +143,7 @@ impl Writer {
         self.deepest = self.deepest.max(self.depth);
     }
 
-    /// The closing bracket replaces the comma after the last item.
+    /// Ends an array or object. The closing bracket replaces the comma after the last item.
     fn close<E: de::Error>(&mut self, bracket: &str) -> Result<(), E> {
         self.out.truncate(self.out.len() - usize::from(self.out.ends_with(',')));
         self.depth -= 1;

@@ -33,7 +33,7 @@ enum Form<'d> {
 /// The white space for pretty-printing a text.
 #[derive(Clone, Copy, Default)]
 pub struct Layout<'s> {
-    /// Before an item, once for each container around it.
+    /// The indentation before an item. It is repeated once for each array or object that encloses the item.
     pub indent: &'s [u8],
     /// At the end of a line.
     pub newline: &'s [u8],
@@ -103,23 +103,23 @@ impl<'d> JsonRef<'d> {
         }
     }
 
-    /// Returns `None` if the value has another type, as do the next two methods.
+    /// The value as a boolean, or `None` if it has another type.
     pub fn as_bool(self) -> Option<bool> {
         self.text_of(Kind::Boolean).map(|text| text == "true")
     }
 
-    /// The number.
+    /// The value as a number, or `None` if it has another type.
     pub fn as_number(self) -> Option<Number> {
         let text = self.text_of(Kind::Number)?;
         text.parse().map(Number::Integer).ok().or_else(|| text.parse().map(Number::Float).ok())
     }
 
-    /// The string's characters.
+    /// The value as an unescaped string, or `None` if it has another type.
     pub fn as_str(self) -> Option<Cow<'d, str>> {
         self.text_of(Kind::String).map(unquoted)
     }
 
-    /// Bytes of the string's characters in UTF-8.
+    /// The length of the unescaped string in bytes, or `None` if the value is not a string.
     pub fn string_bytes(self) -> Option<usize> {
         self.as_str().map(|string| string.len())
     }
@@ -192,7 +192,7 @@ impl<'d> JsonRef<'d> {
         })
     }
 
-    /// Bytes of its text.
+    /// The length of the value's JSON text in bytes.
     pub fn text_bytes(self) -> usize {
         match self.0 {
             Form::Text(text) => text.len(),
@@ -229,7 +229,8 @@ impl<'d> JsonRef<'d> {
                 let mut beside = other.items();
                 let mut find = other.finder();
                 self.items().all(|(step, one)| {
-                    // Most objects have their members in the same order.
+                    // Try the member at the same position first, because equal objects usually have their
+                    // members in the same order.
                     let next = beside.next().filter(|(own, _)| *own == step).map(|(_, value)| value);
                     next.or_else(|| find(step)).is_some_and(|other| one.is_same(other))
                 })

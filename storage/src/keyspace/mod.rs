@@ -21,7 +21,7 @@ pub struct Keyspace {
     pub(crate) memory: usize,
 }
 
-/// `(expiry, hash of the key)`, soonest first.
+/// An ordered index of pairs `(expiry time, hash of the key)`, earliest time first.
 type ExpiryIndex = RankTree<(u64, u64)>;
 
 /// The indexes of what expires in a keyspace.
@@ -238,7 +238,7 @@ impl Keyspace {
         self.next_due_ms().is_some_and(|at_ms| at_ms <= now_ms)
     }
 
-    /// The key that an element of `expiries` stands for.
+    /// Finds the key that an entry of the expiry index refers to.
     fn key_of_expiry(&self, (at_ms, hash): (u64, u64)) -> &[u8] {
         let is_it = |entry: &Entry| entry.expires_at_ms() == Some(at_ms) && hash_of(entry.key()) == hash;
         self.keys.find(hash, is_it).expect("every indexed expiry belongs to a key").key()
@@ -431,8 +431,9 @@ impl Keyspace {
         is_other
     }
 
-    /// Loads a key of a slot snapshot, with its value in the value format, and replaces what the key held.
-    /// With `is_more` the value is a further part that is added to what the key holds.
+    /// Loads a key from a slot snapshot, and replaces the key's current value. The new value is encoded as
+    /// `value_format` describes. If `is_more` is set, the bytes are a further part of a large value, and are
+    /// added to the current value instead.
     pub(crate) fn load(
         &mut self,
         key: &[u8],

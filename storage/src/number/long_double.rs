@@ -135,7 +135,8 @@ fn round(number: u128, exponent: i32, inexact: bool) -> Magnitude {
     let excess = (bits - 64).max(EXPONENT_MIN - exponent);
     let (mut mantissa, mut exponent) = if excess <= 0 {
         debug_assert!(!inexact, "an inexact number comes with more bits than are kept");
-        // Shifted up as far as the mantissa and the smallest exponent allow.
+        // No bits have to be dropped. Shift the number left as far as the mantissa's width and the smallest
+        // exponent allow.
         (number << -excess, exponent + excess)
     } else {
         let kept = number.checked_shr(excess as u32).unwrap_or(0);
@@ -223,7 +224,7 @@ impl Scanned {
     }
 }
 
-/// Factors that make up `5^exponent`.
+/// Splits `5^exponent` into factors that each fit into 64 bits.
 fn powers_of_five(exponent: i64) -> impl Iterator<Item = u64> {
     const STEP: i64 = 27;
     (0..exponent).step_by(STEP as usize).map(move |done| 5_u64.pow((exponent - done).min(STEP) as u32))
@@ -302,7 +303,8 @@ impl Natural {
         let skipped = self.0.len().saturating_sub(2);
         let top = self.0.iter().skip(skipped).rev().fold(0, |top, &limb| top << 64 | u128::from(limb));
         let inexact = inexact || self.0.iter().take(skipped).any(|&limb| limb != 0);
-        // The highest limb is not zero. So when limbs are skipped, the two left have at least 65 bits.
+        // The highest limb is not zero. So if lower limbs were skipped, the two remaining limbs have at least
+        // 65 significant bits.
         let exponent = i32::try_from(exponent + skipped as i64 * 64).ok()?;
         match round(top, exponent, inexact) {
             Magnitude::Infinite | Magnitude::Finite { mantissa: 0, .. } => None,
@@ -337,7 +339,7 @@ impl fmt::Display for LongDouble {
             return write!(f, "{sign}{}", natural.decimal());
         }
         const SCALE: u128 = 10_u128.pow(FRACTION_DIGITS as u32);
-        // Below 2^64 × 2^57, so it cannot overflow.
+        // The product is below 2^64 × 2^57, so it cannot overflow.
         let scaled = shift_right_rounded(u128::from(mantissa) * SCALE, exponent.unsigned_abs());
         let whole = scaled / SCALE;
         let fraction = scaled % SCALE;

@@ -22,7 +22,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
         if !digit.is_ascii_digit() {
             return None;
         }
-        // 19 digits stay below 10^19 < 2^64.
+        // This cannot overflow, because a number of 19 digits is below 10^19, which is less than 2^64.
         magnitude = magnitude * 10 + u64::from(digit - b'0');
     }
     if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }

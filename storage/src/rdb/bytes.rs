@@ -15,7 +15,8 @@ const GROWTH_BYTES_MAX: usize = 512 << 20;
 /// Reads a payload's lengths and strings.
 pub struct Reader<'p> {
     bytes: Bytes<'p>,
-    /// The remaining allowance out of [`GROWTH_BYTES_MAX`], in bytes.
+    /// The number of bytes by which the decoded value may still grow beyond its payload; see
+    /// [`GROWTH_BYTES_MAX`].
     growth: usize,
     /// A read went past the end of the input.
     is_short: bool,
@@ -37,7 +38,8 @@ impl<'p> Reader<'p> {
         Self { bytes: Bytes(bytes), growth: GROWTH_BYTES_MAX, is_short: false, room: Some(usize::MAX) }
     }
 
-    /// Reads from a part of an RDB file. An operator chose the file, so `GROWTH_BYTES_MAX` does not apply.
+    /// Creates a reader for a part of an RDB file. `GROWTH_BYTES_MAX` does not apply, because the file comes
+    /// from an operator and is trusted.
     pub fn from_file(bytes: &'p [u8]) -> Self {
         Self { growth: usize::MAX, ..Self::new(bytes) }
     }

@@ -69,7 +69,7 @@ pub enum FileFault {
     Part {
         /// Where the part begins.
         at: u64,
-        /// Its first byte.
+        /// The part's first byte, which is its type.
         kind: u8,
         /// Text that names the damaged part's key, if the part has one.
         key: String,
@@ -79,7 +79,7 @@ pub enum FileFault {
     Checksum,
 }
 
-/// A key of a file.
+/// A key that was read from an RDB file, with its value.
 pub struct Key {
     /// Its database.
     pub database: u64,
@@ -93,11 +93,12 @@ pub struct Key {
     pub payload: Vec<u8>,
 }
 
-/// What a file holds.
+/// One item that was read from an RDB file.
 pub enum Item {
     /// A key of one of Redis's own types.
     Key(Key),
-    /// A key of a type that holdfast does not have, such as a module's: the type's name, and the key.
+    /// A key whose type holdfast does not support, such as a module's type. The fields are the type's name
+    /// and the key.
     ForeignKey(String, Vec<u8>),
     /// The name of a module that has stored data besides keys.
     ModuleData(String),
@@ -110,7 +111,7 @@ pub enum Item {
     Fact(Vec<u8>, Vec<u8>),
 }
 
-/// One part of a file.
+/// One record of an RDB file, such as a key with its value, or an expiry time.
 enum Part {
     Item(Item),
     Database(u64),
@@ -132,10 +133,10 @@ pub struct FileReader<R> {
 }
 
 impl<R: Read> FileReader<R> {
-    /// Reads the head.
+    /// Creates a reader, and reads the file's header.
     ///
     /// # Errors
-    /// When the head does not name a known version.
+    /// When the header does not name a known RDB version.
     pub fn new(mut input: R) -> Result<Self, FileFault> {
         let mut head = Vec::new();
         input.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head)?;

@@ -11,7 +11,7 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// An RDB file that is being written.
 pub struct FileWriter {
-    /// Takes the keys.
+    /// The writer to which the caller adds the keys.
     pub parts: PartWriter<Appender>,
 }
 

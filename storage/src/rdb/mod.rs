@@ -155,7 +155,7 @@ impl<'v> Payload<'v> {
         Some(Self { length, ..this })
     }
 
-    /// Writes all but the CRC.
+    /// Writes the bytes that the CRC covers, which are the whole payload except the CRC itself.
     fn write_covered(&self, writer: &mut Writer<'_>) {
         writer.raw(&[self.kind]);
         self.head.write(writer);

@@ -23,7 +23,7 @@ use crate::types::{Hash, Json, List, Set, SortedSet, StringRef, Value};
 /// Redis's exclusive upper limit for a field's expiry time, in ms since 1970. A greater number means damage.
 const EXPIRY_MS_MAX: u64 = 1 << 48;
 
-/// Reads a type and a value of it.
+/// Reads a type byte, and then a value of that type.
 pub fn value(reader: &mut Reader<'_>, is_valkeys: bool) -> Option<Value> {
     contents(reader.byte()?, reader, is_valkeys)
 }

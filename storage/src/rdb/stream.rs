@@ -67,7 +67,7 @@ pub fn read(kind: u8, reader: &mut Reader<'_>) -> Option<Box<Stream>> {
 
 /// Reads the stream's idempotency records (XADD with IDMP).
 fn read_messages(reader: &mut Reader<'_>, stream: &mut Stream) -> Option<()> {
-    /// The retention that Redis writes for a stream that has never used IDMP.
+    /// The IDMP settings (duration and maximum size) that Redis writes for a stream that has never used IDMP.
     const UNUSED: Retention = Retention { duration_s: 100, names_max: 100 };
     let retention = Retention { duration_s: reader.number()?, names_max: reader.number()? };
     let mut producers = Vec::new();
@@ -148,7 +148,7 @@ fn read_node(reader: &mut Reader<'_>, stream: &mut Stream) -> Option<()> {
 }
 
 fn read_time(reader: &mut Reader<'_>) -> Option<u64> {
-    // -1 means never.
+    // Redis stores -1 for "never", which becomes 0 here.
     Some(u64::try_from(i64::from_le_bytes(reader.word()?)).unwrap_or(0))
 }
 

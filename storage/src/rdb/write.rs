@@ -38,7 +38,7 @@ impl Head {
         Self { now_ms, form, kind: None, count: 0, first_ms: None }
     }
 
-    /// Takes a part of the value into account.
+    /// Updates the header for one more part of the value.
     pub fn add(&mut self, part: ValueRef<'_>) {
         let is_oldest = self.form == Dialect::Oldest;
         let (kind, count) = match part {

@@ -3,7 +3,7 @@
 
 use std::ops::{Index, IndexMut};
 
-/// Elements per chunk, and so the most that growth allocates at once.
+/// The number of elements in a chunk. When the vector grows, it allocates at most one chunk at a time.
 const CHUNK: usize = 512;
 
 /// The vector. All chunks but the last are full.
@@ -24,7 +24,7 @@ impl<T> ChunkedVec<T> {
         match self.0.last_mut() {
             Some(last) if last.len() < CHUNK => last.push(element),
             _ => {
-                // The first chunk grows with its elements.
+                // Only the first chunk starts empty and grows as needed, so that a short vector stays small.
                 let mut chunk = Vec::with_capacity(if self.0.is_empty() { 0 } else { CHUNK });
                 chunk.push(element);
                 self.0.push(chunk);

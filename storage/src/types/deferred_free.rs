@@ -25,8 +25,8 @@ const SLOT_BYTES: usize = 1 << 10;
 
 /// While more bytes than this wait to be freed, new values go to a second thread with normal priority.
 const BACKLOG_BYTES: usize = 64 << 20;
-/// Replaces [`DEFER_BYTES_MIN`] while the backlog exceeds `BACKLOG_BYTES`: collections below it are freed at
-/// once, which takes a millisecond at most.
+/// While more than `BACKLOG_BYTES` wait to be freed, this threshold is used instead of [`DEFER_BYTES_MIN`].
+/// Smaller collections are freed at once, which takes a millisecond at most.
 const BACKLOG_DEFER_BYTES_MIN: usize = 1 << 20;
 
 /// Bytes that wait to be freed.

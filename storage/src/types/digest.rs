@@ -26,7 +26,7 @@ impl Mix {
         if rest.is_empty() { mix } else { mix.word(u64::from_le_bytes(last)) }
     }
 
-    /// Spreads the last words over all bits.
+    /// Returns the digest, after a final mixing step that lets the last input affect all bits.
     pub(crate) fn finish(self) -> u64 {
         let mut sum = self.0;
         for factor in [0xff51_afd7_ed55_8ccd, 0xc4ce_b9fe_1a85_ec53] {

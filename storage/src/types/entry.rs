@@ -20,7 +20,8 @@ use super::{Hash, Json, List, Set, SortedSet, Stream, StringRef, Value, ValueRef
 /// own, which can grow without being moved each time.
 const INLINE_MAX: usize = 1024;
 const EXPIRES: u8 = 0x80;
-/// The value is an integer in as few bytes as it needs.
+/// A flag in the entry's first byte. It means that the value is stored as a binary integer, in as few bytes
+/// as it needs.
 const INTEGER: u8 = 0x40;
 const LONG_KEY: u8 = 0x3f;
 /// Longest key, in bytes, whose block can also hold a string.
@@ -32,7 +33,8 @@ const FRONT_MAX: usize = 15;
 const SHORT_EXPIRY_BASE_MS: u64 = 1_767_225_600_000;
 /// The first byte of an expiry time that does not fit the short encoding.
 const LONG_EXPIRY: u8 = 0xff;
-/// Largest string, in bytes, that [`Entry::relocate`] moves. A larger one has pages to itself.
+/// The size in bytes of the largest string that [`Entry::relocate`] moves. A larger string has its own memory
+/// pages, so moving it would not reduce fragmentation.
 const RELOCATED_MAX: usize = 128 << 10;
 
 /// A value that is stored in the header of its key's block, and not inline in the block's bytes.
@@ -119,7 +121,7 @@ impl Keyed for Entry {
     }
 }
 
-/// Where the parts of an entry's bytes are.
+/// The positions of the expiry time, the key and the value within an entry's bytes.
 struct Parts {
     /// Where the expiry is, or where it would be inserted.
     expiry_at: usize,
@@ -335,7 +337,7 @@ impl Entry {
         self.used().get()
     }
 
-    /// Sets the word that `last_use` returns.
+    /// Sets the packed access time and frequency that `last_use` returns.
     pub(crate) fn set_last_use(&self, word: u32) {
         // Written only when it changes, so that a second read within the same second does not write to the
         // key's memory.

@@ -3,8 +3,8 @@
 
 use super::rank_tree::RankTree;
 
-/// Moves the entry of a name from the expiry `before` to the expiry `after`. `None` means that the name does
-/// not expire.
+/// Updates the expiry index when the expiry time of a key or field changes from `before` to `after`. `None`
+/// means that the key or field does not expire.
 pub(crate) fn move_expiry(
     index: &mut RankTree<(u64, u64)>,
     hash: u64,

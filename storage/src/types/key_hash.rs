@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use crate::platform::random;
 
-/// Bits of a position in scan order.
+/// The number of bits in a scan position.
 pub const CURSOR_BITS: u32 = 27;
 
 static SEED: OnceLock<[u64; 2]> = OnceLock::new();
@@ -28,8 +28,8 @@ pub fn set_seed(seed: [u64; 2]) {
     SEED.get_or_init(|| seed);
 }
 
-/// A position in scan order as a client's cursor of `bits` bits. The bits above the position identify the
-/// seed. Position 0 stays 0.
+/// Encodes a scan position as a cursor of `bits` bits for a client. The bits above the position identify the
+/// hash seed. Position 0 gives cursor 0.
 pub fn cursor_of(position: u64, bits: u32) -> u64 {
     if position == 0 {
         0

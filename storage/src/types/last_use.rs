@@ -18,12 +18,13 @@ use super::limits::Limit;
 use crate::platform::clock;
 
 const SECONDS_MAX: u32 = (1 << 24) - 1;
-/// A use may seem to be this many seconds in the future, because the clocks of two cores can differ a little.
+/// A key's recorded access time may be up to this many seconds in the future, because the clocks of two cores
+/// can differ a little.
 const AHEAD_MAX: u32 = 60;
 /// Frequency of a new key, so that it is not evicted at once.
 const FREQUENCY_OF_NEW_KEY: u8 = 5;
 
-/// Whether uses are counted.
+/// Whether accesses to keys are counted for LFU eviction.
 static IS_COUNTED: AtomicBool = AtomicBool::new(false);
 /// `lfu-log-factor`: the greater, the more uses it takes to raise the frequency.
 pub static LFU_LOG_FACTOR: Limit = Limit::new(10);
@@ -31,7 +32,8 @@ pub static LFU_LOG_FACTOR: Limit = Limit::new(10);
 pub static LFU_DECAY_TIME: Limit = Limit::new(1);
 
 thread_local! {
-    /// Decides which uses raise a frequency. The seed does not matter: nothing but statistics depend on it.
+    /// The random numbers that decide whether an access increments a key's LFU counter. The seed does not
+    /// matter, because only statistics depend on it.
     static RNG: RefCell<fastrand::Rng> = const { RefCell::new(fastrand::Rng::with_seed(1)) };
 }
 
@@ -40,7 +42,7 @@ pub fn count_uses(is_counted: bool) {
     IS_COUNTED.store(is_counted, Ordering::Relaxed);
 }
 
-/// Whether uses are counted.
+/// Whether accesses to keys are counted for LFU eviction.
 pub fn is_counted() -> bool {
     IS_COUNTED.load(Ordering::Relaxed)
 }
@@ -69,7 +71,7 @@ fn after_counted_use(word: u32, now: u32) -> u32 {
     word_of(now, frequency + RNG.with_borrow_mut(growth))
 }
 
-/// Whether a use raises this frequency.
+/// Decides at random whether one access increments an LFU counter that has the value `frequency`.
 fn is_raised(frequency: u8, rng: &mut fastrand::Rng) -> bool {
     let above = u64::from(frequency.saturating_sub(FREQUENCY_OF_NEW_KEY));
     frequency < u8::MAX && rng.u64(..=above * LFU_LOG_FACTOR.get() as u64) == 0

@@ -12,7 +12,8 @@ use super::heap_block::HeapBlock;
 use super::prefetch::prefetch;
 use super::table::KeySource;
 
-/// Members are moved only when free places outnumber taken ones by more than this.
+/// Members are moved to compact the store only when the free entries of `places` outnumber the occupied ones
+/// by more than this.
 const FREE_KEPT: usize = 256;
 const NONE: u32 = u32::MAX;
 
@@ -128,8 +129,8 @@ impl MemberStore {
         self.free -= 1;
     }
 
-    /// The next move that makes the store smaller, as `(from, to)`: the last member is to go to a free place.
-    /// `None` when no move is needed.
+    /// Returns the next move that compacts the store, as `(from, to)`: the last member should move to a free
+    /// entry of `places`. Returns `None` if no move is needed.
     pub(crate) fn next_move(&mut self) -> Option<(u32, u32)> {
         while self.free > (self.places.len() - self.free) + FREE_KEPT {
             let last = (self.places.len() - 1) as u32;

@@ -9,9 +9,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Most elements of a leaf before it splits.
+/// The maximum number of elements in a leaf. A leaf that would exceed it is split.
 const LEAF_MAX: usize = 128;
-/// Most children of an inner node before it splits.
+/// The maximum number of children of an inner node. A node that would exceed it is split.
 const INNER_MAX: usize = 64;
 
 /// An ordered sequence.
@@ -69,8 +69,8 @@ impl<T: Copy> Node<T> {
         Child { first, count: u32::try_from(count).expect("fewer than 2^32 elements"), node: Arc::new(self) }
     }
 
-    /// Inserts an element. When the node splits, returns the new node to its right. `is_last`: there is
-    /// no node to the right yet.
+    /// Inserts an element. If this node has to be split, returns the new right half. `is_last` says that this
+    /// node is the rightmost one on its level.
     fn insert(&mut self, element: T, before: &impl Fn(&T) -> bool, is_last: bool) -> Option<Child<T>> {
         match self {
             Self::Leaf(elements) => {
@@ -85,8 +85,9 @@ impl<T: Copy> Node<T> {
                     elements.insert(place, element);
                     return None;
                 }
-                // An element at the very end gets a new leaf. So elements that come in ascending order fill
-                // their leaves.
+                // When an element is appended at the very end of the tree, start a new leaf instead of
+                // splitting the full leaf in half. So elements that are inserted in ascending order fill
+                // their leaves completely.
                 let at = if is_last && place == LEAF_MAX { LEAF_MAX } else { LEAF_MAX / 2 };
                 let mut tail = elements.split_off(at);
                 if place >= at && (place > at || at == LEAF_MAX) {

@@ -143,8 +143,8 @@ fn run(context: &mut DataContext<'_, '_>, steps: &[Step]) -> CommandResult {
     let string = data.string(key)?.unwrap_or(StringRef::Bytes(b"")).bytes(&mut buffer);
     check_growth(data, string.len(), end_of_writes.unwrap_or(0))?;
     let length = string.len() as u64;
-    // Each logged mutation repeats the key. So two fields share a mutation when the gap between them is no
-    // longer than the key.
+    // Each logged mutation repeats the key. So when the gap between two fields is no longer than the key, it
+    // is cheaper to log both fields and the gap in one mutation.
     let gap = if end_of_writes.is_some() { key.len() as u64 } else { 0 };
     let mut windows: Vec<Window> =
         ranges(steps, gap).into_iter().map(|range| Window::of(string, range)).collect();

@@ -71,16 +71,17 @@ impl IntegerType {
         if self.is_signed { (bits << unused) as i64 >> unused } else { (bits << unused >> unused) as i64 }
     }
 
-    /// The value that SET takes `number` to mean, before overflow handling. As in Redis, a negative number is
-    /// read as a very large one if the type has no sign. The same happens if the type has fewer than 64 bits
-    /// and the number is more than 2^63 - 1 below the type's highest number.
+    /// Returns the value that the subcommand SET reads `number` as, before overflow is handled. As in Redis,
+    /// a negative number is read as a very large positive one in two cases: if the type is unsigned, or if
+    /// the type has fewer than 64 bits and the number is more than 2^63 - 1 below the type's maximum.
     pub fn given(self, number: i64) -> i128 {
         let lowest = self.limits().end() - i128::from(i64::MAX);
         let is_low = self.bits < 64 && i128::from(number) < lowest;
         if !self.is_signed || is_low { (number as u64).into() } else { number.into() }
     }
 
-    /// The number to store for `number`, or `None` to store nothing.
+    /// Applies the overflow rule to `number`. Returns the number to store, or `None` if nothing may be
+    /// stored.
     pub fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
         let limits = self.limits();
         match overflow {

@@ -58,8 +58,9 @@ impl Operation {
         matches!(self, Self::Diff | Self::Diff1 | Self::AndOr)
     }
 
-    /// Combines the block of the first source with the same block of the others. Beyond a shorter source's
-    /// end, its bytes count as zeros. `spare` is as long as the block.
+    /// Combines a block of the first source string with the corresponding block of each other source. A
+    /// shorter source is treated as padded with zeros. `spare` is a scratch buffer that is as long as the
+    /// block.
     fn combine<'s>(self, block: &mut [u8], others: impl Iterator<Item = &'s [u8]>, spare: &mut [u8]) {
         match self {
             Self::And => others.for_each(|other| {
@@ -147,7 +148,8 @@ pub fn bitop(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// The keys whose strings decide the result. In a long list of keys, each appears at most twice.
+/// Returns the source keys that must be read to compute the result. If the list of keys is long, repetitions
+/// are removed, so that each key appears at most twice.
 fn needed<'a>(operation: Operation, keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
     if operation.sets_first_apart() {
         return first_and_distinct(keys);

@@ -8,7 +8,8 @@ use holdfast_storage::platform::vectors::with_wide_vectors;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
 
-/// The unit in which a range is given. Its value is its number of bits.
+/// The unit in which a client gives a range: BYTE or BIT. The value of each variant is the number of bits in
+/// the unit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Unit {
     Bytes = 8,
@@ -137,7 +138,8 @@ fn filled_len<const N: usize>(bytes: &[u8], fill: u8) -> usize {
 
 fn first_in_bytes(bytes: &[u8], wanted: bool) -> Option<usize> {
     let other = if wanted { 0 } else { 0xff };
-    // Blocks of this size are compared by the C library, with the widest instructions that there are.
+    // Skip blocks of 1024 bytes first. The C library compares such blocks with the widest vector instructions
+    // that the processor supports.
     let skipped = filled_len::<1024>(bytes, other);
     let skipped = skipped + filled_len::<8>(&bytes[skipped..], other);
     let byte = skipped + bytes[skipped..].iter().position(|byte| *byte != other)?;

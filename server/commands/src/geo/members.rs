@@ -105,7 +105,7 @@ fn with_17_decimals(degrees: f64) -> String {
     let mantissa = bits & ((1 << 52) - 1) | 1 << 52;
     let shift = (1075 - (bits >> 52)).min(120);
     let exact = u128::from(mantissa) * SCALE;
-    // Ties go to the even number.
+    // Round to the nearest number. A value exactly in the middle is rounded to the even number.
     let rounded = ((exact + (1 << (shift - 1)) - 1 + (exact >> shift & 1)) >> shift) as u64;
     let sign = if degrees.is_sign_negative() { "-" } else { "" };
     format!("{sign}{}.{:017}", rounded / SCALE as u64, rounded % SCALE as u64)

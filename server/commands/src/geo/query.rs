@@ -1,5 +1,5 @@
-//! The arguments of GEOSEARCH, GEORADIUS and related commands. Wrong ones are refused with Redis's error
-//! texts, in Redis's order.
+//! Parses the arguments of GEOSEARCH, GEORADIUS and related commands. Invalid arguments are rejected with
+//! Redis's error texts, and are checked in the same order as in Redis.
 
 use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::CommandError;
@@ -209,7 +209,8 @@ impl<'a> GeoQuery<'a> {
         Err(CommandError::Text(text.into()))
     }
 
-    /// Takes out the area to search. `None` only when the key to search is missing.
+    /// Removes the search area from the query and returns it. Returns `None` only if the key to search does
+    /// not exist.
     pub fn take_shape(&mut self) -> Option<Shape> {
         let ((_, center), (form, unit_m)) = self.center.zip(self.form.take())?;
         Some(Shape { center, form, unit_m })

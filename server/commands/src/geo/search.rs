@@ -61,7 +61,7 @@ fn search(context: &mut DataContext<'_, '_>, variant: SearchVariant) -> CommandR
         return Ok(());
     };
     let score = |found: &Found<'_>| if with_distances { found.distance_m / unit_m } else { found.score };
-    // A stored result needs an order only to find the nearest members.
+    // A result that is stored needs to be sorted only if COUNT limits it to the nearest members.
     let result = if query.count.is_some_and(|count| !query.any && count < set.map_or(0, SortedSet::len)) {
         gather(data, select(data, found, &query)?.iter().map(|hit| (score(hit), hit.member)))?
     } else {

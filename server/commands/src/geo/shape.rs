@@ -22,8 +22,8 @@ pub fn distance_m(from: GeoPosition, to: GeoPosition) -> f64 {
     let north = half_sine(from.latitude, to.latitude);
     let cosines = (from.latitude * DEGREE).cos() * (to.latitude * DEGREE).cos();
     let square = north * north + cosines * east * east;
-    // Rounding may make the square larger than 1. The distance must not exceed that between opposite points
-    // of the earth.
+    // Rounding may make `square` larger than 1. Limit it, so that the distance does not exceed the distance
+    // between opposite points of the earth.
     2.0 * EARTH_RADIUS_M * square.sqrt().min(1.0).asin()
 }
 

@@ -230,7 +230,7 @@ pub fn hgetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let options = SetOptions::parse(args, AllowedOptions::GetEx)?;
     let at_ms = options.time.map(|time| time.at_ms_or_now(data.now_ms(), "hgetex")).transpose()?;
     let hash = data.hash(key)?;
-    // If the new expiry time has passed, the first mention of a field deletes it.
+    // If the new expiry time is in the past, each field is deleted when the command first names it.
     let deletes = at_ms.is_some_and(|at_ms| at_ms <= data.now_ms());
     let mut named = DistinctFields::default();
     reply.array(fields.len());

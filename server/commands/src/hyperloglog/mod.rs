@@ -139,7 +139,7 @@ pub fn pfmerge(context: &mut DataContext<'_, '_>) -> CommandResult {
     let (registers, is_dense) = merged(data, &arguments[1..])?;
     let mut sketch = data.string(destination)?.map_or_else(|| Ok(Sketch::empty()), Sketch::read)?;
     if is_dense {
-        // The destination's own registers are among the merged ones.
+        // The merged registers already include the destination's own registers, so overwriting loses nothing.
         sketch.set_dense(&registers);
     } else {
         for (index, &rank) in registers.iter().enumerate().filter(|(_, rank)| **rank > 0) {

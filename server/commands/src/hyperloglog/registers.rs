@@ -1,6 +1,7 @@
 //! A HyperLogLog's registers.
 
-/// Number of registers. Each register holds the highest rank of the elements that belong to it.
+/// The number of registers of a HyperLogLog. An element's hash selects a register and gives a rank (one more
+/// than the length of a run of zero bits). Each register holds the highest rank that it has seen.
 pub const REGISTERS: usize = 1 << 14;
 
 /// The ranks of all registers, one byte each.

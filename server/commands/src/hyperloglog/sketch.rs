@@ -24,7 +24,7 @@ const MAGIC: &[u8] = b"HYLL";
 const FORM: usize = 4;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
-/// Position of the count.
+/// The position of the cached count in the string's bytes.
 pub const COUNT: Range<usize> = 8..16;
 const OUTDATED: u8 = 0x80;
 const HEADER: usize = COUNT.end;

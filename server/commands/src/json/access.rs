@@ -79,7 +79,7 @@ pub(super) fn write_each<R>(
     }
 }
 
-/// How a command reads the values of one type.
+/// Describes how a read command handles a path that selects a value of the wrong type, or no value.
 pub(super) struct Reading<'a> {
     pub path: &'a [u8],
     /// The description of the expected type, which ends the error message for a value of another type.
@@ -105,7 +105,8 @@ impl Reading<'_> {
         };
         let values = values(&path, root)?;
         if !path.is_legacy {
-            // Charge the values to the budget, because a path can select one large value many times.
+            // Deduct the cost of reading the values from the command's work budget, because a path can select
+            // one large value many times.
             budget_for(root).spend_on(&values).map_err(CommandError::err)?;
             write_each(reply, values.into_iter().map(|value| is_wanted(value).then_some(value)), write);
             return Ok(());

@@ -23,7 +23,8 @@ fn length_of(value: JsonRef<'_>) -> Option<usize> {
     is_array(value).then(|| value.count())
 }
 
-/// An index that counts from the end if it is negative. It may be outside the array.
+/// Converts `index`, which counts from the end if it is negative, to an index from the start. The result may
+/// be outside the array.
 fn from_head(index: i64, length: usize) -> i64 {
     if index < 0 { index.saturating_add_unsigned(length as u64) } else { index }
 }
@@ -113,7 +114,8 @@ pub fn arrtrim(context: &mut DataContext<'_, '_>) -> CommandResult {
     let stop = integer(context.arguments[4])?;
     let answers = change_each(context, context.arguments[2], |array| {
         Ok(length_of(array).map(|length| {
-            // Unlike LTRIM, a stop before the array keeps its first element.
+            // Unlike in LTRIM, a `stop` index that lies before the start of the array keeps the first
+            // element.
             let kept = range_from_head(start, from_head(stop, length).max(0), length);
             (kept.len(), [removal(kept.end..length), removal(0..kept.start)].into_iter().flatten().collect())
         }))

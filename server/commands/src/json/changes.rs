@@ -16,10 +16,10 @@ pub(super) struct Changes<'t> {
     edits: Vec<(Place, Edit<'t>)>,
     /// An upper bound on the length of the document's text after the changes.
     text_bytes: usize,
-    /// Bytes of the new texts.
+    /// The total size in bytes of the JSON texts that the changes add.
     added_bytes: usize,
-    /// The size in bytes of the locations of the changes. Each location repeats the names of the containers
-    /// around it.
+    /// The total size in bytes of the paths to the changed values. Each path repeats the names of all objects
+    /// that enclose the value.
     place_bytes: usize,
 }
 
@@ -67,9 +67,9 @@ impl<'t> Changes<'t> {
         }
     }
 
-    /// Whether there are changes here, and they have the same effect after the `earlier` changes. This is the
-    /// case if no changed location is nested in another one, and all changes together fit into the document's
-    /// size limit.
+    /// Whether this list of changes is not empty, and would have the same effect if it were applied after the
+    /// `earlier` changes. This is the case if no changed value is nested in another changed value, and the
+    /// document stays within its size limit after all changes.
     pub fn is_apart_from<'e>(&self, earlier: impl Iterator<Item = &'e Changes<'e>> + Clone) -> bool {
         let is_within = |inner: &Place, outer: &Place| {
             inner.as_str().starts_with(outer.as_str().strip_suffix(']').expect("it is an array"))

@@ -19,7 +19,7 @@ const TEXT_BYTES_MAX: usize = 512 << 20;
 /// memory as its text.
 const PATH_BYTES_MAX: usize = 1 << 20;
 
-/// A text for a reply, in pieces.
+/// The JSON text of a reply, as a list of pieces that are joined when the reply is written.
 #[derive(Default)]
 struct Pieces<'d>(Vec<Piece<'d>>);
 

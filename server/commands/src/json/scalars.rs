@@ -60,7 +60,8 @@ pub fn numpowby(context: &mut DataContext<'_, '_>) -> CommandResult {
     compute(context, power, f64::powf)
 }
 
-/// Two integers give an integer, and any other pair a float.
+/// Applies an arithmetic operation to the selected numbers. The result is an integer if both operands are
+/// integers, and a float otherwise.
 fn compute(
     context: &mut DataContext<'_, '_>,
     of_integers: fn(i128, i128) -> Option<i128>,

@@ -101,9 +101,10 @@ pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
     let values: Vec<Text> = triples.iter().map(|[.., value]| text(value)).collect::<Result<_, _>>()?;
     let mut budget = Budget::default();
     let request_bytes = arguments.iter().map(|word| word.len()).sum();
-    // A later path into the same document must see the earlier changes. These changes are applied to a draft
-    // copy only if the path may touch one of them, because applying them copies the large containers that
-    // enclose them.
+    // If the command has several paths into the same document, a later path must see the effect of the
+    // earlier changes. So the earlier changes are applied to a draft copy of the document, but only if the
+    // later path may overlap one of them. Applying them is costly, because it copies the large arrays and
+    // objects that enclose them.
     let (mut drafts, mut bytes) = (HashMap::<&[u8], Json>::default(), 0);
     let (mut all, mut undrafted) =
         (Vec::<(&[u8], Changes<'_>)>::new(), HashMap::<&[u8], Vec<usize>>::default());
@@ -270,8 +271,9 @@ pub fn del(context: &mut DataContext<'_, '_>) -> CommandResult {
     changes.check_and_make(data, key)
 }
 
-/// The smallest container that encloses all of these sorted matches, if rewriting that container is cheaper
-/// than removing each match. Each removal rewrites a block, and renumbers the blocks after it.
+/// Returns the smallest array or object that encloses all of these sorted matches, if rewriting it as a whole
+/// is cheaper than removing the matches one by one. Each single removal rewrites a block of the document, and
+/// renumbers the blocks after that block.
 fn densely_matched<'m, 'd>(
     root: JsonRef<'d>,
     found: &'m [Match<'d>],

@@ -1,6 +1,6 @@
 //! Commands that work on whole databases: KEYS SCAN RANDOMKEY DBSIZE FLUSHALL FLUSHDB SWAPDB. They visit only
-//! the slots that contain keys. They lock out other commands wherever a client could otherwise see a state
-//! that never existed. The exception is SCAN, which gives weaker guarantees.
+//! the slots that contain keys. They block all other commands whenever their result could otherwise mix the
+//! states from different points in time. The exception is SCAN, which gives weaker guarantees.
 
 use std::ops::Range;
 
@@ -120,8 +120,8 @@ pub fn keys(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Number of random attempts of RANDOMKEY. If each of them hits an expired key, it takes the first key that
-/// it finds.
+/// The number of random keys that RANDOMKEY tries. If all of them have expired, the command returns the first
+/// live key that it finds.
 const RANDOM_KEY_TRIES: usize = 10;
 
 /// RANDOMKEY
@@ -133,7 +133,8 @@ pub fn randomkey(context: &mut DataContext<'_, '_>) -> CommandResult {
     };
     let drawn = (0..RANDOM_KEY_TRIES).find_map(|_| key_in(data, data.slot_of_random_key(rng)?, rng));
     let found = drawn.or_else(|| {
-        // Lock out other commands, because the only key may be moving from slot to slot during the search.
+        // Block all other commands during the search. Otherwise the search could miss the database's only key
+        // while that key is renamed from one slot to another.
         data.exclude_others();
         slots_with_keys(data, 0..SLOT_COUNT, 1).find_map(|slot| key_in(data, slot, rng))
     });
@@ -162,7 +163,7 @@ pub fn scan(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// The position of a SCAN: a slot, and the cursor within the slot's key table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct ScanPosition {
-    /// [`SLOT_COUNT`] at the end of the scan.
+    /// The slot that is being scanned. The value is [`SLOT_COUNT`] when the scan has finished.
     slot: u16,
     inner: u64,
 }
@@ -171,8 +172,8 @@ impl ScanPosition {
     const SLOT_BITS: u32 = SLOT_COUNT.trailing_zeros();
     const INNER_BITS: u32 = scan::BITS - Self::SLOT_BITS;
 
-    /// The slot is in the lowest bits, so that a scan of few keys has short cursors. As in Redis, a cursor
-    /// that no scan has returned still leads to some position.
+    /// Decodes a client's cursor. The slot number is in the lowest bits, so that cursors are short numbers
+    /// when there are few keys. As in Redis, any number is accepted, even if no scan has returned it.
     fn from_cursor(cursor: u64) -> Self {
         Self {
             slot: (cursor % u64::from(SLOT_COUNT)) as u16,

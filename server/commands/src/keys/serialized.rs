@@ -22,7 +22,7 @@ pub fn dump(context: &mut DataContext<'_, '_>) -> CommandResult {
 #[derive(Default)]
 struct RestoreOptions {
     replaces: bool,
-    /// Whether the time to live is a point in time on the wall clock.
+    /// ABSTTL: the TTL argument is a Unix time instead of a duration.
     is_absolute: bool,
     idle_seconds: Option<u64>,
     frequency: Option<u8>,
@@ -66,7 +66,7 @@ pub fn restore(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Err(CommandError::Text("BUSYKEY Target key name already exists.".into()));
     }
     let ttl_ms = up_to(integer(arguments[2])?, u64::MAX, "ERR Invalid TTL value, must be >= 0")?;
-    // Subtract the payload, because it also occupies memory.
+    // Subtract the size of the payload from the available memory, because the payload occupies memory, too.
     let room = data.memory_left().saturating_sub(arguments[3].len());
     let value = rdb::read_within(arguments[3], room).map_err(|fault| match fault {
         rdb::PayloadFault::TooLarge => CommandError::Oom,

@@ -111,8 +111,9 @@ pub fn ltrim(context: &mut DataContext<'_, '_>) -> CommandResult {
             data.report_needless(&Mutation::ListTrim { key, start: 0, length: length as u64 });
         }
     } else if (0..start).contains(&stop) {
-        // Such a range empties a list of any length, which is a common way to purge a queue. So earlier pops
-        // from this key become final and are no longer undone.
+        // This range empties a list of any length, which is a common way to purge a queue. So make earlier
+        // pops final: elements that were popped from a list of `at-least-once-keys` are no longer put back if
+        // their receipt is not confirmed.
         data.make_pops_final(key)?;
     }
     reply.ok();

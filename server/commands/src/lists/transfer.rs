@@ -51,8 +51,8 @@ pub fn transfer(
         Mutation::ListPush { key: destination.into(), end: to, values: SmallList::one(element.into()) },
     ];
     if source == destination && (list.len() == 1 || from == to) {
-        // The element stays where it is. Popping a list's only element would delete the key, and its expiry
-        // time with it.
+        // The move would not change the list, so it is reported but not applied. Applying it could do harm:
+        // popping a list's only element would delete the key together with its expiry time.
         changes.iter().for_each(|change| data.report_needless(change));
     } else {
         data.mutate_all(&changes)?;

@@ -102,7 +102,8 @@ fn combine(data: &LockedSlots<'_>, keys: &[&[u8]], operation: Operation) -> Comm
     match operation {
         Operation::Intersection => Gathered::of(data, Collection::Set, intersection(sets)),
         Operation::Union => {
-            // The largest set serves as its own lookup table if it has more members than this.
+            // If the largest set has more members than this, duplicates are detected by looking them up in
+            // that set, so that its members need not be copied into a temporary table.
             const FEW: usize = 1024;
             let mut others: Vec<&Set> = sets.iter().flatten().copied().collect();
             let place =

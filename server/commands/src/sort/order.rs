@@ -51,7 +51,7 @@ fn by_weight<'d, W>(
     weight: impl Fn(usize, &'d [u8]) -> CommandResult<W>,
     compare: impl Fn(&(W, &[u8]), &(W, &[u8])) -> Ordering,
 ) -> CommandResult<Gathered> {
-    // Only the elements before the end of LIMIT are needed.
+    // Only the elements up to the end of the LIMIT range need to be sorted.
     let range = query.range(length);
     let most = (2 * range.end).max(4096).min(length);
     let table_bytes = most * size_of::<(W, &[u8])>();
@@ -68,14 +68,15 @@ fn by_weight<'d, W>(
         }
         weighed.push((weight(index, element)?, element));
     }
-    // A stable sort would need more memory.
+    // Use an unstable sort, because a stable sort would need more memory.
     weighed.sort_unstable_by(in_order);
     let wanted = weighed[range].iter().map(|(_, element)| *element);
     check_memory(data, table_bytes + wanted.clone().map(<[u8]>::len).sum::<usize>())?;
     Gathered::of(data, Collection::List, wanted)
 }
 
-/// Reads a weight as C does: it ends at a zero byte, space in front is skipped, and an empty one is 0.
+/// Parses a sort weight as C's `strtod` does: the text ends at a zero byte, leading spaces are skipped, and
+/// an empty text is 0.
 fn number(weight: &[u8]) -> CommandResult<f64> {
     let text = weight.split(|&byte| byte == 0).next().unwrap_or_default();
     if text.is_empty() {

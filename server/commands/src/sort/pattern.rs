@@ -18,14 +18,14 @@ pub enum Pattern<'a> {
     Element,
     /// A pattern without a star. It names no key.
     Constant,
-    /// A pattern that names a key: `before`, the element, and `after`. With `field` it means that field of
-    /// the hash at the key.
+    /// A pattern with a star. The key's name consists of `before`, the element, and `after`. If `field` is
+    /// set, the pattern refers to that field of the hash at the key.
     Key { before: &'a [u8], after: &'a [u8], field: Option<&'a [u8]> },
 }
 
 impl<'a> Pattern<'a> {
-    /// Parses a pattern. The name of a field follows the first arrow after the star. An arrow at the very end
-    /// belongs to the key.
+    /// Parses a pattern. The first `->` after the star introduces the name of a hash field. A `->` at the
+    /// very end of the pattern is part of the key's name.
     pub fn parse(text: &'a [u8]) -> Self {
         const ARROW: &[u8] = b"->";
         if text == b"#" {
@@ -68,9 +68,9 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// Whether the command may read keys that it names by patterns. Such a command locks their slots while it
-/// already holds other slots. To avoid a deadlock, no other command may meanwhile hold a slot and wait for
-/// another one.
+/// Whether this SORT command may read other keys through BY or GET patterns. Such a command locks the slots
+/// of those keys while it already holds other slots. To avoid a deadlock, no other command may meanwhile hold
+/// a slot and wait for another one.
 pub fn may_read_other_keys(arguments: Arguments<'_>) -> bool {
     arguments.iter().skip(2).any(|word| word.contains(&b'*'))
 }

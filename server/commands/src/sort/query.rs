@@ -68,7 +68,7 @@ impl<'a> SortQuery<'a> {
         matches!(self.by, None | Some(Pattern::Key { .. }))
     }
 
-    /// The positions that remain after LIMIT, of `length` elements.
+    /// Returns the range of positions that LIMIT selects in a sequence of `length` elements.
     pub fn range(&self, length: usize) -> Range<usize> {
         let start = usize::try_from(self.offset).unwrap_or(0).min(length);
         let count = usize::try_from(self.limit).unwrap_or(usize::MAX);

@@ -228,7 +228,8 @@ impl<'s> CombineQuery<'s> {
         let rest = &arguments[first + 1..];
         let number = usize::try_from(number).unwrap_or(usize::MAX);
         let (keys, mut options) = rest.split_at_checked(number).ok_or(CommandError::Syntax)?;
-        // Where scores are combined, a key counts as often as it is named.
+        // If the command combines scores, keep repeated keys, because each repetition contributes to the
+        // scores.
         let keys = if allowed.weights { keys.to_vec() } else { first_and_distinct(keys) };
         let sources = keys.iter().map(|key| Ok(Source { subject: subject(data, key)?, weight: 1.0 }));
         let mut query = Self {
@@ -283,7 +284,8 @@ impl<'s> CombineQuery<'s> {
                     known.weight = self.aggregate.of(known.weight, source.weight);
                     *highest = known.weight;
                 }
-                // Which weight gives the lowest or highest score depends on the sign of the member's score.
+                // Keep both the lowest and the highest weight, because the sign of a member's score decides
+                // which of them gives the minimum or maximum.
                 (Some((known, highest)), Aggregate::Min | Aggregate::Max) => {
                     known.weight = known.weight.min(source.weight);
                     *highest = highest.max(source.weight);
@@ -309,8 +311,8 @@ impl<'s> CombineQuery<'s> {
         }
     }
 
-    /// The sources, smallest first. That needs the fewest lookups, and it is the order in which Redis adds
-    /// scores.
+    /// Returns the source sets, smallest first. This order needs the fewest lookups, and Redis adds the
+    /// scores in the same order.
     fn by_length(&self) -> Vec<Source<'s>> {
         let mut sources = self.sources.clone();
         sources.sort_by_key(Source::len);

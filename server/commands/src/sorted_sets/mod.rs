@@ -18,8 +18,8 @@ use holdfast_protocol::command_table::CommandError;
 
 use crate::context::{CommandResult, DataContext};
 
-/// The handler of the commands that exist only for partitioned sorted sets. Like any command that meets such
-/// a set, they are passed on to `PartitionedSets`.
+/// The handler of the commands that exist only for partitioned sorted sets. It does not run them itself: like
+/// any command that finds a partitioned set at its key, they are passed on to `PartitionedSets`.
 pub fn partitioned(_: &mut DataContext<'_, '_>) -> CommandResult {
     Err(CommandError::Partitioned)
 }

@@ -111,7 +111,8 @@ pub struct RangeVariant {
 }
 
 impl RangeVariant {
-    /// The variant of a command that shows a range.
+    /// Returns the options that the range command `id` implies. For example, ZREVRANGEBYSCORE implies REV and
+    /// BYSCORE.
     pub fn of(id: CommandId) -> Self {
         let (order, reverse) = match id {
             CommandId::Zrevrange => (Some(Order::Rank), Some(true)),
@@ -140,13 +141,13 @@ pub enum Interval<'a> {
     Lex(LexRange<'a>),
 }
 
-/// The arguments of a command that shows a range.
+/// The parsed arguments of ZRANGE or of a related command.
 pub struct RangeQuery<'a> {
     /// The range.
     pub interval: Interval<'a>,
     /// Whether the highest members come first.
     pub reverse: bool,
-    /// Whether the scores are shown.
+    /// WITHSCORES: the reply includes the scores.
     pub with_scores: bool,
     /// LIMIT's offset: how many members of the range are skipped. A negative number skips all.
     pub offset: i64,
@@ -193,7 +194,8 @@ impl<'a> RangeQuery<'a> {
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX".into(),
             ));
         }
-        // In reverse order, the highest end of a range of scores or members comes first.
+        // In reverse order, the client gives the maximum of a score range or lexicographic range before the
+        // minimum.
         let (min, max) = if reverse { (args[2], args[1]) } else { (args[1], args[2]) };
         let interval = match order {
             Order::Rank => Interval::Rank { start: integer(args[1])?, stop: integer(args[2])? },

@@ -51,8 +51,8 @@ struct TrimArguments<'a> {
 const NOT_APPROXIMATE: &str = "ERR syntax error, LIMIT cannot be used without the special ~ option";
 
 impl<'a> TrimArguments<'a> {
-    /// Parses the options. `adds`: the command is XADD.
-    /// `is_passed_on`: an import replays the command as Redis propagated it to its replicas. Then the ID is
+    /// Parses the options of XADD (if `adds` is set) or XTRIM. `is_passed_on` means that an import is
+    /// replaying the command in the form in which Redis propagated it to its replicas. In that form the ID is
     /// explicit and the trimming is exact, but LIMIT and IDMP are still present.
     fn parse(arguments: Arguments<'a>, adds: bool, is_passed_on: bool) -> CommandResult<Self> {
         let mut options = OptionReader::after(arguments, 2);

@@ -15,9 +15,9 @@ use super::ids::{id, range_start, reply_entry, reply_id};
 use super::read::{create_consumer, note_consumer_seen};
 use crate::context::{CommandResult, DataContext, TypedValues};
 
-/// Entries that XAUTOCLAIM takes over if the client gives no number.
+/// The default COUNT of XAUTOCLAIM, which is the maximum number of entries to claim.
 const COUNT: i64 = 100;
-/// Entries that XAUTOCLAIM examines for each one that it may take over.
+/// XAUTOCLAIM examines at most this many pending entries for each entry that COUNT allows it to claim.
 const EXAMINED_PER_CLAIM: usize = 10;
 
 fn group_of<'s>(

@@ -19,7 +19,7 @@ use crate::context::{CommandResult, DataContext, TypedValues};
 /// pending in it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum References {
-    /// KEEPREF: they stay.
+    /// KEEPREF: the groups' references to the entry are kept.
     Keep,
     /// DELREF: the groups' references are removed together with the entry.
     Delete,
@@ -165,7 +165,8 @@ pub(super) struct Trim {
 }
 
 impl Trim {
-    /// Removes the entries as far as the references allow. Returns how many it has removed.
+    /// Trims the stream, respecting the option KEEPREF, DELREF or ACKED. Returns the number of removed
+    /// entries.
     pub(super) fn apply(self, data: &mut LockedSlots<'_>, key: &[u8]) -> CommandResult<u64> {
         let Some(stream) = data.stream(key)? else { return Ok(0) };
         let most = self.limit.filter(|limit| *limit > 0).unwrap_or(u64::MAX);
@@ -198,8 +199,8 @@ impl Trim {
             data.mutate_all(&forgetting.unwrap_or_default())?;
         }
         if !others.is_empty() {
-            // The greatest deleted ID stays as it is. All groups have read these entries, so their lag is
-            // still known.
+            // The stream's `max-deleted-entry-id` is left unchanged. All groups have already read these
+            // entries, so the lag of each group can still be computed.
             let deletion = Mutation::StreamDelete { key: key.into(), ids: others };
             data.mutate_all(&[deletion, Mutation::StreamSet { key: key.into(), counters }])?;
         }
@@ -225,9 +226,9 @@ fn first_reference(stream: &Stream) -> Option<StreamId> {
     references.min()
 }
 
-/// Removes all references before the stream's first entry. This includes entries that were deleted
-/// earlier: Redis 8.2 keeps references to them when it trims, which its developers call a bug
-/// (<https://github.com/redis/redis/pull/15581>).
+/// Returns the mutations that remove all pending entries whose IDs are lower than the ID of the stream's
+/// first entry. This includes entries that were deleted earlier. Redis 8.2 keeps those pending when it trims,
+/// which its developers call a bug (<https://github.com/redis/redis/pull/15581>).
 fn forgetting_before_first_entry<'k>(key: &'k [u8], stream: &Stream) -> Vec<Mutation<'k>> {
     /// Up to this many references are logged by their IDs, so that a replica knows that the change is quick
     /// to apply.

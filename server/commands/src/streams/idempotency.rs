@@ -19,14 +19,15 @@ use crate::context::{CommandResult, DataContext, TypedValues};
 
 /// Longest name of a producer or a message, bytes.
 const NAME_BYTES_MAX: usize = 64 << 10;
-/// Bytes of a name that IDMPAUTO makes.
+/// The length in bytes of an idempotent ID that IDMPAUTO generates.
 const DIGEST_BYTES: usize = 16;
 
 fn text(text: impl Into<Cow<'static, str>>) -> CommandError {
     CommandError::Text(text.into())
 }
 
-/// The stream's own retention, or that of the configuration if it has none yet.
+/// Returns for how long, and in what number, the stream remembers idempotent IDs. If the stream has no such
+/// settings yet, the server's configured defaults apply.
 pub(super) fn retention_of(stream: Option<&Stream>) -> Retention {
     match stream.and_then(Stream::idempotency) {
         Some(known) => known.retention(),
@@ -61,7 +62,8 @@ impl<'a> Message<'a> {
         Ok(Self { producer, name })
     }
 
-    /// The entry that an earlier send of this message created, if any. A hit is counted as a duplicate.
+    /// If the producer has already sent this message, returns the ID of the entry that was created then, and
+    /// counts the message as a duplicate.
     pub(super) fn earlier_entry(&self, stream: &Stream, now_ms: u64) -> Option<StreamId> {
         let known = stream.idempotency()?;
         known.entry_of(self.producer, &self.name, now_ms).inspect(|_| known.count_duplicate())
@@ -75,7 +77,8 @@ impl<'a> Message<'a> {
         id: StreamId,
     ) -> CommandResult<impl Iterator<Item = Mutation<'a>> + use<'a>> {
         let stream = data.stream(key)?;
-        // Log the retention, because a replica may have another configuration.
+        // Log the retention settings with the stream's first idempotent ID, because a replica may be
+        // configured with different defaults.
         let is_first = stream.and_then(Stream::idempotency).is_none();
         let first = is_first.then(|| set_retention(key, retention_of(stream)));
         let producer = self.producer.into();
@@ -85,8 +88,8 @@ impl<'a> Message<'a> {
     }
 }
 
-/// A digest of the pairs of field and value, in whatever order they come. It is cryptographic, because a
-/// message is dropped if another one has the same digest.
+/// Computes a digest of the field-value pairs that does not depend on their order. The digest is
+/// cryptographic, because a message is dropped as a duplicate if an earlier message has the same digest.
 fn digest(fields: Arguments<'_>) -> Vec<u8> {
     let mut pairs: Vec<_> = fields.chunks(2).collect();
     pairs.sort_unstable();
@@ -128,7 +131,8 @@ pub fn xidmprecord(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`: a change makes the stream forget all messages.
+/// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`: changing a setting discards all idempotent IDs
+/// that the stream remembers.
 pub fn xcfgset(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];

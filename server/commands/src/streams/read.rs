@@ -294,7 +294,7 @@ fn group_of<'s>(
     Ok((stream, stream.group(group).expect("the caller checked that the group exists")))
 }
 
-/// When CLAIM may take the entry, in ms since 1970.
+/// The time, in ms since 1970, from which the CLAIM option of XREADGROUP may claim this pending entry.
 fn claim_ms(pending: &Pending<'_>, min_idle_ms: u64) -> u64 {
     pending.delivered_ms.saturating_add(min_idle_ms)
 }

@@ -14,11 +14,11 @@ use crate::context::{CommandResult, DataContext, TypedValues};
 /// How XNACK changes an entry's delivery count.
 #[derive(Clone, Copy)]
 enum Deliveries {
-    /// SILENT
+    /// SILENT: the delivery count is decremented.
     OneLess,
-    /// FAIL
+    /// FAIL: the delivery count stays the same.
     Same,
-    /// FATAL and RETRYCOUNT
+    /// FATAL and RETRYCOUNT: the delivery count is set to this value.
     Set(u32),
 }
 
@@ -94,7 +94,7 @@ pub fn xnack(context: &mut DataContext<'_, '_>) -> CommandResult {
     let found = data.stream(key)?.and_then(|stream| Some((stream, stream.group(name)?)));
     let (stream, group) = found.ok_or_else(|| no_key_or_group(key, name))?;
     let Request { deliveries, ids, forces } = Request::parse(arguments[3], &arguments[4..])?;
-    // An ID may be given twice.
+    // Collect the delivery counts by ID, because the client may give the same ID twice.
     let mut counts = BTreeMap::new();
     let mut entries = Vec::new();
     for id in ids {

@@ -93,7 +93,8 @@ enum Increment {
     Float(LongDouble),
 }
 
-/// The parsed request. The bounds stay text, because BYINT or BYFLOAT may come after them.
+/// The parsed request. The bounds are kept as text at first, because their type depends on BYINT or BYFLOAT,
+/// which may come later in the request.
 #[derive(Default)]
 struct IncrexArguments<'a> {
     options: SetOptions<'a>,
@@ -177,7 +178,8 @@ impl<'a> IncrexArguments<'a> {
         if !is_within && !self.saturates {
             return Ok(None);
         }
-        // Rounding can make this differ from the increment.
+        // Compute the amount that was really added, because rounding can make it differ from the requested
+        // increment.
         let added = result.minus(current).ok_or(CommandError::text(N::TOO_FAR))?;
         Ok(Some((result, added)))
     }
@@ -202,7 +204,7 @@ impl<'a> IncrexArguments<'a> {
             None => Expiry::Keep,
         };
         data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry })?;
-        // A separate mutation, because it triggers its own keyspace event.
+        // PERSIST is applied as a separate mutation, because it triggers its own keyspace event.
         if self.options.persist && data.expiry_ms(key).is_some() {
             data.mutate(&Mutation::Persist { key: key.into() })?;
         }

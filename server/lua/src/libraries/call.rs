@@ -22,8 +22,8 @@ use crate::errors::{OWN_LIMIT, note_own_limit};
 use crate::interrupt;
 use crate::lua_stack::{push_string, raise_if_ended, string_at};
 
-/// Largest output that a library produces from one value, in bytes. The text for a table that contains itself
-/// several times would never end.
+/// The maximum size in bytes of the output that a library produces from one value. Without a limit, encoding
+/// a table that contains several references to itself would practically never end.
 const BYTES_MAX: usize = 512 << 20;
 
 /// Fails when a library's output is too long.
@@ -43,7 +43,8 @@ thread_local! {
     static BUFFER: UnsafeCell<Vec<u8>> = const { UnsafeCell::new(Vec::new()) };
 }
 
-/// The text of an error. The script gets it after its own name and line.
+/// The text of a library's error. When the error is raised, the script's name and line number are put in
+/// front of the text.
 pub struct Failure(pub String);
 
 /// What a library function returns.
@@ -54,7 +55,7 @@ pub fn fail<T>(text: impl Into<String>) -> Outcome<T> {
     Err(Failure(text.into()))
 }
 
-/// Fails at a limit that Redis does not have.
+/// Fails because of a limit that holdfast has and Redis does not.
 pub fn fail_at_own_limit<T>(text: &str) -> Outcome<T> {
     note_own_limit();
     fail(format!("{text}, {OWN_LIMIT}"))
@@ -171,7 +172,8 @@ impl<'c> Call<'c> {
         if (1..=self.count()).contains(&number) {
             return number as c_int;
         }
-        // Lua's error for a missing argument names this position, so nothing may be pushed yet.
+        // No result may have been pushed yet. Otherwise Lua would find that result at the position of a
+        // missing argument.
         assert_eq!(self.pushed, 0, "arguments are read before results are pushed");
         self.make_room(1);
         self.arguments + 1

@@ -117,7 +117,8 @@ fn pack_table(call: &Call<'_>, table: Table<'_>, out: &mut Vec<u8>, depth: usize
 }
 
 fn pack_number(number: f64, out: &mut Vec<u8>) {
-    // The conversion saturates, and only 2^63 becomes `i64::MAX`.
+    // The conversion to `i64` saturates. 2^63 becomes `i64::MAX`, which converts back to 2^63, so the check
+    // below has to exclude `i64::MAX`.
     let integer = number as i64;
     if integer as f64 == number && integer < i64::MAX {
         return pack_integer(integer, out);

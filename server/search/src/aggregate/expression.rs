@@ -38,7 +38,7 @@ struct Reader<'r, 'a> {
     parts: usize,
     parameter_bytes: usize,
     settings: &'r Settings<'r>,
-    /// Gives the number of the column with a name.
+    /// A function that returns the number of the column with the given name.
     column: &'r mut dyn FnMut(&[u8]) -> CommandResult<usize>,
 }
 

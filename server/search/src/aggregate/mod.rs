@@ -63,7 +63,8 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         reply.integer(0);
         return Ok(());
     }
-    // Cursors count towards `maxmemory`, so large ones would let a reader evict keys.
+    // Reject a large cursor that does not fit into the free memory. Cursors count towards `maxmemory`, so a
+    // client that only reads could otherwise cause keys to be evicted.
     if bytes as u64 > context.free_bytes.max(SMALL_CURSOR_BYTES) {
         return Err(CommandError::Oom);
     }

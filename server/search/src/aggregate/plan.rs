@@ -21,7 +21,8 @@ enum Given<'a> {
     Load(OptionReader<'a>),
     Apply(&'a [u8], &'a [u8]),
     Filter(&'a [u8]),
-    /// The fields, and for each reducer its function, its arguments and its name.
+    /// GROUPBY: the fields to group by, and for each reducer its function, its arguments and the name of its
+    /// result.
     Group(OptionReader<'a>, Vec<(&'a [u8], OptionReader<'a>, Option<&'a str>)>),
     Sort(OptionReader<'a>, Option<usize>),
     Limit(usize, usize),
@@ -30,9 +31,9 @@ enum Given<'a> {
 pub(super) struct Plan<'a> {
     schema: &'a Schema,
     pub query: Query,
-    /// Each with its column.
+    /// The properties that are loaded from each match, each with the number of the column that receives it.
     pub loads: Vec<(usize, Property)>,
-    /// All fields of a hash are loaded, too.
+    /// `LOAD *`: all fields of a hash are loaded in addition to `loads`.
     pub loads_all: bool,
     pub steps: Vec<Step>,
     /// The names of the columns after the last step.
@@ -60,8 +61,9 @@ fn without_at(name: &[u8]) -> &[u8] {
     name.strip_prefix(b"@").unwrap_or(name)
 }
 
-/// As in Redis's search module, a SORTBY and an adjacent LIMIT form one step. That step sorts first, and
-/// whichever of MAX and LIMIT comes later applies.
+/// Merges each SORTBY with an adjacent LIMIT into one step, as Redis's search module does. The merged step
+/// sorts first and then limits. If both MAX and LIMIT are given, the one that comes later in the command
+/// applies.
 fn merge_sorts_and_limits(given: &mut [Given<'_>]) {
     for at in (1..given.len()).rev() {
         match &mut given[at - 1..=at] {
@@ -194,7 +196,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// The column that a step reads. A field of the index need not be loaded first.
+    /// Returns the number of the column that a step reads. If `name` is a field of the index, the client need
+    /// not have named it in LOAD.
     fn input(&mut self, name: &[u8]) -> CommandResult<usize> {
         let is_loadable = self.loads_all || name == b"__key" || self.schema.field(name).is_some();
         match self.columns.iter().position(|own| own == name) {

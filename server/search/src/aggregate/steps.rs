@@ -44,7 +44,8 @@ impl Reducer {
         }
     }
 
-    /// Arithmetic leaves out values that are not numbers.
+    /// Computes the reducer's result for a group of rows. Reducers that do arithmetic ignore values that are
+    /// not numbers.
     fn reduce(self, rows: &[&Row]) -> Cell {
         let numbers = |column: usize| rows.iter().filter_map(move |row| row.cells[column].number());
         let number = match self {

@@ -14,7 +14,7 @@ use crate::schema::{Flag, Schema};
 
 /// Up to this many documents are tested one by one, instead of scanning a range of the index.
 const FEW: u64 = if cfg!(test) { 4 } else { 256 };
-/// A degree of latitude is at least this long.
+/// A lower bound on the length of one degree of latitude, in metres.
 const DEGREE_M: f64 = 110_000.0;
 
 /// A set that contains all documents that meet a condition, and possibly some that do not.
@@ -42,7 +42,8 @@ fn comes_first(condition: &Condition) -> bool {
 /// longer exists.
 pub(crate) type Access<'a> = &'a dyn Fn(&mut dyn FnMut(&Index));
 
-/// Finds the candidates for a condition in an index that had documents when the search started.
+/// Finds the documents of an index that may meet a condition. The index must not have been empty when the
+/// search started.
 pub(crate) struct Finder<'f> {
     pub schema: &'f Schema,
     pub access: Access<'f>,

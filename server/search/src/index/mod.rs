@@ -1,8 +1,9 @@
-//! One index: its documents by number, and for each field the numbers of the documents with each value.
+//! The data of one index. Each document has a number. The index maps each number to its document, and each
+//! value of a field to the numbers of the documents that contain the value.
 
-/// Documents by number.
+/// Maps document numbers to documents.
 mod table;
-/// The documents with each value of a field.
+/// Maps each value of a field to the documents that contain it.
 mod postings;
 /// Narrows down which documents can meet a condition.
 mod candidates;
@@ -35,7 +36,7 @@ pub(crate) struct Index {
     all: RoaringBitmap,
     /// See [`Document::is_too_large`].
     pub too_large: RoaringBitmap,
-    /// [`Document::due_ms`] and the number.
+    /// Pairs of a document's [`Document::due_ms`] and the document's number, earliest time first.
     expiries: BTreeSet<(u64, u32)>,
     fields: Vec<Postings>,
     words: usize,
@@ -62,9 +63,9 @@ impl Index {
         watch
     }
 
-    /// Corrects the candidates that were found since `watch` began. Returns the candidates that must be
-    /// tested against the whole condition, because they have changed or because the key or one of its fields
-    /// has expired.
+    /// Corrects a set of candidates for the changes that were made to the index since `watch` began. Returns
+    /// the candidates that must be tested again against the whole condition: those that have changed, and
+    /// those whose key or one of whose fields has expired.
     pub fn settle(&self, candidates: &mut RoaringBitmap, watch: &Watch, now_ms: u64) -> RoaringBitmap {
         let changed = std::mem::take(&mut *watch.lock());
         *candidates -= &changed;
@@ -133,7 +134,8 @@ impl Index {
         Statistics { documents: self.all.len(), words: self.words }
     }
 
-    /// Number of different words and tags, and of entries that name a document.
+    /// Returns the number of distinct words and tags in the index, and the number of pairs of a value and a
+    /// document.
     pub fn terms_and_entries(&self) -> (usize, usize) {
         (
             self.fields.iter().map(Postings::terms).sum(),

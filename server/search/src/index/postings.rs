@@ -16,18 +16,18 @@ const STEPS_AT_ONCE: usize = if cfg!(test) { 8 } else { 10_000 };
 /// The steps of work that are counted for each entry in a numeric range.
 pub(super) const ENTRY_STEPS: usize = 4;
 
-/// Most documents in [`Numbers::Few`].
+/// The maximum number of documents in [`Numbers::Few`].
 const FEW_MAX: usize = if cfg!(test) { 4 } else { 64 };
 
 /// The numbers of the documents that contain one term. Most terms are in only a few documents, and a bitmap
 /// would need an allocation for each such term.
 enum Numbers {
-    /// Ascending.
+    /// A short list of document numbers, in ascending order.
     Few(SmallVec<[u32; 4]>),
     Many(Box<RoaringBitmap>),
 }
 
-/// The documents with each word or tag.
+/// Maps each word or tag to the documents that contain it.
 #[derive(Default)]
 pub(super) struct Terms {
     terms: BTreeMap<Term, Numbers>,
@@ -36,9 +36,9 @@ pub(super) struct Terms {
 
 #[derive(Default)]
 pub(super) struct Postings {
-    /// Words, or tags.
+    /// The documents for each word of a text field, or for each tag of a tag field.
     pub terms: Terms,
-    /// The stems that differ from their words.
+    /// The documents for each word stem. A stem is listed only if it differs from the word itself.
     pub stems: Terms,
     /// Each numeric value or latitude, in the encoding of [`ordered`], with the number of its document.
     numbers: BTreeSet<(u64, u32)>,
@@ -143,7 +143,7 @@ impl Numbers {
     }
 }
 
-/// The steps of [`Work`] for a walk through a bitmap.
+/// The cost of iterating over a bitmap, in steps of [`Work`].
 pub(super) fn cost_of(bitmap: &RoaringBitmap) -> usize {
     // A container of a roaring bitmap has either two bytes for each number in it, or one bit for each number
     // that it could contain.

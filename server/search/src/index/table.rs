@@ -15,8 +15,8 @@ const PAGE_BITS: u32 = 2 * CHUNK_BITS;
 
 /// Items with their numbers, sorted by number.
 type Chunk<T> = Vec<(u32, Arc<T>)>;
-/// A page is a chunk of chunks. A chunk's number is the number of its documents without the lowest
-/// [`CHUNK_BITS`] bits.
+/// A page groups chunks in the same way as a chunk groups documents. A chunk's number is the number of any of
+/// its documents, shifted right by [`CHUNK_BITS`] bits.
 type Page = Chunk<Chunk<Document>>;
 
 #[derive(Default)]
@@ -72,7 +72,8 @@ impl Shared {
 }
 
 impl Table {
-    /// Returns the document that had this number.
+    /// Stores `new` under this number, or removes the document if `new` is `None`. Returns the previous
+    /// document.
     pub(super) fn replace(&mut self, number: u32, new: Option<Arc<Document>>) -> Option<Arc<Document>> {
         let page = Arc::make_mut(self.0.entry(number >> PAGE_BITS).or_default());
         let at = place_in(page, number >> CHUNK_BITS).unwrap_or_else(|at| {

@@ -13,16 +13,16 @@ use crate::document::{Document, Value};
 use crate::schema::{Flag, Kind, Schema};
 use crate::words::Analysed;
 
-/// Limits what one search spends. A step takes about 10 ns.
+/// The budget of work for one search, counted in steps. A step takes about 10 ns.
 pub(crate) struct Work<'w> {
     left: Cell<Option<usize>>,
     limit: Limit<'w>,
 }
 
-/// When a search gives up before its usual limit.
+/// The conditions under which a search is aborted before it has used up its normal budget of work.
 #[derive(Clone, Copy)]
 pub enum Limit<'l> {
-    /// Never.
+    /// The search may use its whole budget.
     Usual,
     /// After this many steps of about 10 ns each, the search fails with [`RunAgain::SearchTooLong`].
     Brief(usize),
@@ -62,7 +62,8 @@ impl<'w> Work<'w> {
         }
     }
 
-    /// Spends the steps for this many documents or rows, before they are looked at.
+    /// Deducts the cost of `count` documents or rows from the budget, before they are processed. Fails if the
+    /// budget is used up.
     pub fn afford(&self, count: usize, steps_of_each: usize) -> CommandResult {
         self.spend(count.saturating_mul(steps_of_each));
         self.check()
@@ -92,7 +93,8 @@ impl Pattern {
                 Self::Suffix(own) => term.ends_with(own),
                 Self::Infix(own) => own.len() <= term.len() && memchr::memmem::find(term, own).is_some(),
                 Self::Fuzzy(own, distance) => {
-                    // A character has up to four bytes.
+                    // Rule out terms by their length first. One edit changes the length by at most four
+                    // bytes, the maximum size of a UTF-8 character.
                     own.len().abs_diff(term.len()) <= 4 * distance
                         && work.spend(4 + own.len() * term.len() / 4)
                         && str::from_utf8(term).is_ok_and(|term| strsim::levenshtein(own, term) <= *distance)
@@ -143,7 +145,7 @@ impl Evaluator<'_> {
         vectors.map(|vector| space.distance(&probe.vector, vector)).min_by(f64::total_cmp)
     }
 
-    /// How often a field has these words.
+    /// Counts how often these words occur in a field of the document.
     fn count(self, field: usize, words: &Words, document: &Document) -> usize {
         let Value::Text(text) = document.value(field, self.now_ms) else { return 0 };
         let count =

@@ -10,12 +10,13 @@ use crate::document::{Document, Value};
 use crate::schema::Kind;
 use crate::vector::Vector;
 
-/// A distance as [`ordered`] gives it, and the position of its document.
+/// A distance, converted to an integer by [`ordered`], and the position of its document in the list of
+/// candidates.
 type Ranked = (u64, usize);
 
 /// Converts a float to an integer that sorts in the same order as the float.
 pub(crate) fn ordered(number: f64) -> u64 {
-    // The sum turns -0 into 0.
+    // Adding 0.0 turns -0 into 0.
     let bits = (number + 0.0).to_bits();
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }

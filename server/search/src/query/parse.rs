@@ -32,9 +32,11 @@ pub(crate) struct Settings<'a> {
     is_dialect_2: bool,
     /// Words are not stemmed.
     is_verbatim: bool,
-    /// A scorer that is not supported. redis-py names one also when it wants no scores.
+    /// The name that SCORER gave, if that scorer is not supported. This is not an error yet, because redis-py
+    /// sends SCORER even when it does not ask for scores.
     other_scorer: Option<&'a [u8]>,
-    /// Further conditions: each is a field's name, and what the query would have in brackets.
+    /// Conditions that were given as options, outside the query. Each consists of a field's name, followed by
+    /// the arguments that a query would have in square brackets.
     pub filters: Vec<&'a [&'a [u8]]>,
     /// If this list is not empty, words without a field are searched only in these fields.
     pub text_fields: &'a [&'a [u8]],
@@ -46,7 +48,8 @@ impl<'a> Settings<'a> {
         match &word.to_ascii_uppercase()[..] {
             b"VERBATIM" => self.is_verbatim = true,
             b"LANGUAGE" => options.english()?,
-            // A search is complete or fails, so a time limit could only make it fail sooner.
+            // TIMEOUT is ignored. A search never returns partial results, so a time limit could only make it
+            // fail sooner.
             b"TIMEOUT" => _ = options.count("TIMEOUT")?,
             b"DIALECT" => match options.value_of("DIALECT")? {
                 dialect @ (b"1" | b"2") => self.is_dialect_2 = dialect == b"2",
@@ -127,7 +130,7 @@ fn other_scorer(name: &[u8]) -> CommandError {
     unsupported(name, "as a scorer: only BM25STD is supported")
 }
 
-/// `None` stands for stopwords, which are left out.
+/// A parsed condition. It is `None` if the condition consists only of stopwords, which are ignored.
 type Parsed = CommandResult<Option<Condition>>;
 
 struct Parser<'p, 'a> {
@@ -135,7 +138,7 @@ struct Parser<'p, 'a> {
     text: &'a [u8],
     settings: &'p Settings<'a>,
     schema: &'p Schema,
-    /// The text fields in which words are searched here.
+    /// The text fields in which a word at the current position of the query is searched.
     fields: Rc<[usize]>,
     distances: Vec<(Vec<u8>, Rc<Probe>)>,
     depth: usize,
@@ -238,7 +241,8 @@ impl<'a> Parser<'_, 'a> {
         Ok(joined(parts, Condition::Any))
     }
 
-    /// Every nesting passes through here.
+    /// Parses a condition with an optional `-` or `~` in front. Every nested condition is parsed through this
+    /// function, so the depth limit is checked here.
     fn signed(&mut self) -> Parsed {
         self.depth += 1;
         let parsed = if self.depth > DEPTH_MAX {
@@ -258,8 +262,8 @@ impl<'a> Parser<'_, 'a> {
         Ok(parsed)
     }
 
-    /// Reads `=>{$name: value; …}`, if it follows. The distances with index `first` and higher belong to
-    /// `atom`.
+    /// Parses the attributes `=>{$name: value; …}` of the condition `atom`, if there are any. The vector
+    /// distances from index `first` on are those that `atom` has added to the query.
     fn with_attributes(&mut self, atom: Option<Condition>, first: usize) -> Parsed {
         let before = self.tokens.0;
         if !(self.tokens.takes("=>") && self.tokens.takes("{")) {
@@ -386,7 +390,8 @@ impl<'a> Parser<'_, 'a> {
         })
     }
 
-    /// The field whose name comes next. In dialect 1 an unknown one is no error, and matches nothing.
+    /// Parses a field's name, and returns the field's number. In dialect 1 an unknown field is not an error:
+    /// the result is `None`, and the condition matches nothing.
     fn field(&mut self) -> CommandResult<Option<usize>> {
         let name = self.tokens.word().ok_or_else(|| self.syntax("the name of a field is missing"))?;
         self.field_named(name)
@@ -401,7 +406,8 @@ impl<'a> Parser<'_, 'a> {
         }
     }
 
-    /// The field, if a query can find its values and it is of this kind.
+    /// Checks that the field has the type `kind`. Returns the field, or `None` if it is unknown or not
+    /// indexed.
     fn of_kind(&self, field: Option<usize>, kind: &str) -> CommandResult<Option<usize>> {
         let Some(own) = field.map(|field| &self.schema.fields[field]) else { return Ok(None) };
         if own.kind.name() != kind && self.settings.is_dialect_2 {
@@ -414,7 +420,7 @@ impl<'a> Parser<'_, 'a> {
         Ok(field.filter(|_| own.kind.name() == kind && !own.has(Flag::NoIndex)))
     }
 
-    /// What follows an `@`.
+    /// Parses a condition on a field, starting after the `@`.
     fn of_field(&mut self) -> Parsed {
         let mut fields = vec![self.field()?];
         while self.tokens.takes("|") {

@@ -42,19 +42,19 @@ pub(crate) enum Condition {
     Range(usize, (Bound<f64>, Bound<f64>)),
     /// A circle around a position. The radius is in metres.
     Circle(usize, GeoPosition, f64),
-    /// With the greatest distance.
+    /// VECTOR_RANGE: the document's vector is at most this far from the query's vector.
     Near(Rc<Probe>, f64),
     Missing(usize),
 }
 
 pub(crate) enum Words {
     One(Pattern),
-    /// This word, or another with this stem.
+    /// Matches this word, and any other word with the same stem.
     Stemmed {
         word: String,
         stem: String,
     },
-    /// These words directly after each other.
+    /// Matches these words if they directly follow each other.
     Phrase(Vec<String>),
 }
 
@@ -64,7 +64,7 @@ pub(crate) enum Pattern {
     Prefix(Box<[u8]>),
     Suffix(Box<[u8]>),
     Infix(Box<[u8]>),
-    /// Within this Levenshtein distance.
+    /// Matches the terms within this Levenshtein distance of the string.
     Fuzzy(String, usize),
 }
 
@@ -72,7 +72,7 @@ impl Condition {
     pub const EVERYTHING: Self = Self::All(Vec::new());
     pub const NOTHING: Self = Self::Any(Vec::new());
 
-    /// Whether documents can get different scores.
+    /// Whether the condition searches text, so that the matching documents can get different scores.
     pub fn has_text(&self) -> bool {
         match self {
             Self::All(parts) | Self::Any(parts) => parts.iter().any(Self::has_text),

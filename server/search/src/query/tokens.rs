@@ -8,16 +8,16 @@ use winnow::token::{any, none_of, one_of, take_till};
 
 use crate::words::is_in_word;
 
-/// The rest of a query.
+/// The part of a query that has not been parsed yet.
 pub(super) struct Tokens<'q>(pub &'q [u8]);
 
-/// Any number of the bytes that `is_plain` accepts, and of bytes after a backslash.
+/// A parser for a run of bytes, each of which is either accepted by `is_plain` or escaped with a backslash.
 fn run_of<'q>(is_plain: impl Fn(u8) -> bool) -> impl Parser<&'q [u8], &'q [u8], EmptyError> {
     let byte = alt((preceded(b'\\', any), one_of(move |byte| byte != b'\\' && is_plain(byte))));
     repeat::<_, _, (), _, _>(0.., byte).take()
 }
 
-/// The text without the backslashes that escape.
+/// Removes the escaping backslashes from the text.
 pub(super) fn unescaped(text: &[u8]) -> Vec<u8> {
     let mut bytes = text.iter().copied();
     std::iter::from_fn(|| bytes.next().and_then(|byte| if byte == b'\\' { bytes.next() } else { Some(byte) }))
@@ -34,12 +34,12 @@ impl<'q> Tokens<'q> {
         self.read((multispace0, token.as_bytes())).is_some()
     }
 
-    /// As [`Self::takes`], without space before it.
+    /// As [`Self::takes`], but the token must come next without any space before it.
     pub fn takes_at_once(&mut self, token: &str) -> bool {
         self.read(token.as_bytes()).is_some()
     }
 
-    /// Skips space, and all punctuation but `meaningful`.
+    /// Skips whitespace, and all punctuation except the characters in `meaningful`.
     pub fn skip_all_but(&mut self, meaningful: &[u8]) {
         let is_skipped = |byte| !is_in_word(byte) && byte != b'\\' && !meaningful.contains(&byte);
         self.read(repeat::<_, _, (), _, _>(0.., preceded(not(&b"=>"[..]), one_of(is_skipped))));
@@ -50,7 +50,8 @@ impl<'q> Tokens<'q> {
         self.read(run_of(is_in_word).verify(|word: &[u8]| !word.is_empty()))
     }
 
-    /// What is between two of these quotes, with its backslashes.
+    /// Reads a string that is enclosed in the character `quote`. The result still contains its escaping
+    /// backslashes.
     pub fn quoted(&mut self, quote: u8) -> Option<&'q [u8]> {
         self.read(delimited((multispace0, quote), run_of(move |byte| byte != quote), quote))
     }

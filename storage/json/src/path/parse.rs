@@ -16,8 +16,8 @@ const NESTING_MAX: usize = 8;
 /// Maximum length of a path, in bytes.
 const BYTES_MAX: usize = 1 << 20;
 
-/// A syntax error holds the number of bytes that are left to parse, until [`Path::parse`] turns that number
-/// into an offset.
+/// The result of a parsing rule. During parsing, a syntax error holds the number of bytes that remain in the
+/// input. [`Path::parse`] converts that number to an offset from the start.
 type Parsed<T> = Result<T, PathError>;
 
 impl ParserError<&str> for PathError {

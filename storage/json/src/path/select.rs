@@ -12,7 +12,7 @@ use crate::view::{JsonRef, Kind};
 pub struct Budget {
     /// The remaining steps. A step is one value, or 16 scanned bytes, and takes about 10 ns.
     steps: usize,
-    /// Bytes of memory for the matches.
+    /// The remaining memory for storing matches, in bytes.
     bytes: usize,
 }
 
@@ -48,11 +48,11 @@ impl Budget {
     }
 }
 
-/// A value that a path names.
+/// A value that a path selects, together with its location.
 pub struct Match<'d> {
     /// The steps from the root to the value.
     pub steps: Vec<Step<'d>>,
-    /// What is there.
+    /// The selected value.
     pub value: JsonRef<'d>,
 }
 
@@ -74,10 +74,10 @@ impl Path {
         Ok(found)
     }
 
-    /// As [`Self::values`], with their places.
+    /// As [`Self::values`], but also returns the location of each value.
     ///
     /// # Errors
-    /// The same.
+    /// When the budget does not suffice.
     pub fn matches<'d>(
         &'d self,
         root: JsonRef<'d>,
@@ -86,8 +86,8 @@ impl Path {
         let mut found = Vec::new();
         Walk { root, budget, steps: Vec::new() }.visit(&self.segments, root, &mut |steps, value| {
             found.push(Match { steps: steps.to_vec(), value });
-            // The caller compares the names in the steps of the matches. Only very long names are charged for
-            // that comparison.
+            // The caller will compare the member names in the locations of the matches. That work is deducted
+            // from the budget only for very long names.
             let names =
                 steps.iter().map(|step| if let Step::Name(name) = step { name.len() / 256 * 64 } else { 0 });
             size_of::<Match<'_>>() + size_of_val(steps) + names.sum::<usize>()

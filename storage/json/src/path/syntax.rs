@@ -19,7 +19,7 @@ pub enum PathError {
     /// The path cannot be parsed from this byte on.
     #[error("the JSON path has a syntax error at offset {0}")]
     Syntax(usize),
-    /// It has `=~`.
+    /// The path contains the regular expression operator `=~`, which is not supported.
     #[error("regular expressions in JSON paths are not supported")]
     Pattern,
     /// The path has too many segments, or its filters are nested too deeply.

@@ -7,7 +7,8 @@ use super::Hash;
 #[derive(Clone, Copy)]
 pub struct LiveHash<'h> {
     hash: &'h Hash,
-    /// `None` when no field has expired.
+    /// The time at which the hash is viewed. It is `None` if no field has expired by then, so that nothing
+    /// needs to be filtered.
     now_ms: Option<u64>,
 }
 

@@ -68,7 +68,7 @@ impl SharedNode {
 
 #[cfg(test)]
 thread_local! {
-    /// Number of nodes that searches by index have passed.
+    /// The number of nodes that lookups by index have skipped over.
     static NODES_PASSED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
@@ -208,8 +208,8 @@ impl List {
         copy
     }
 
-    /// The numbers of the nodes. A node of a large list keeps its number while only pushes and pops change
-    /// the list.
+    /// The range of numbers that identify the list's nodes. A node of a large list keeps its number as long
+    /// as the list is changed only by pushes and pops.
     pub(crate) fn node_numbers(&self) -> Range<i64> {
         match self.0.view() {
             Kind::Small(_) => 0..1,
@@ -220,7 +220,7 @@ impl List {
         }
     }
 
-    /// The node with one of the [`Self::node_numbers`].
+    /// Returns a shared reference to the node with this number, which must be in [`Self::node_numbers`].
     pub(crate) fn share_node(&self, number: i64) -> SharedNode {
         SharedNode(match self.0.view() {
             Kind::Small(packed) => Arc::new(copy_of(packed)),
@@ -231,7 +231,8 @@ impl List {
         })
     }
 
-    /// Memory of the node that has the element at `index`, bytes; 0 unless the node is shared.
+    /// If the node that contains the element at `index` is shared with a copy of the list, returns the node's
+    /// memory in bytes. Otherwise returns 0.
     pub(crate) fn shared_bytes_at(&self, index: usize) -> usize {
         match self.0.view() {
             Kind::Large(large) if index < self.len() => {
@@ -458,7 +459,8 @@ impl Nodes {
         self.length += 1;
     }
 
-    /// Removes the last element, if its node has others; `false` when nothing was removed.
+    /// Removes the list's last element, unless it is the only element of its node. Returns `false` if nothing
+    /// was removed.
     fn pop_last(&mut self) -> bool {
         let Some(node) = self.nodes.back_mut().filter(|node| node.count > 1) else { return false };
         let before = node.packed.len();

@@ -107,12 +107,12 @@ struct Found {
 }
 
 impl<T> SegmentTable<T> {
-    /// Places in one line.
+    /// The number of elements that fit into one cache line.
     pub(crate) const PLACES: usize = (LINE - 1) / (size_of::<T>() + 1);
     /// Size of a cache line's front, which precedes the line's elements and holds their tags. The front's
     /// last byte counts the elements that have skipped the line because it was full.
     const FRONT: usize = (Self::PLACES + 1).next_multiple_of(WORD);
-    /// Words of 8 bytes that hold a line's tags.
+    /// The number of 8-byte words that hold the tags of one cache line.
     const GROUPS: usize = Self::FRONT / WORD;
     const PASSED_AT: usize = Self::FRONT - 1;
 
@@ -202,9 +202,9 @@ impl<T> SegmentTable<T> {
         self.words as usize * WORD
     }
 
-    /// The home line of an element with this hash, which is the first cache line that is probed. The lowest
-    /// byte of the hash has the most weight, because with many segments the bytes above it are the same for
-    /// all elements of a segment.
+    /// Returns the home line of an element with this hash, which is the first cache line that is probed. The
+    /// choice depends mostly on the lowest byte of the hash, because in a table with many segments the higher
+    /// bytes are the same for all elements of one segment.
     fn home(&self, hash: u64) -> usize {
         ((u64::from((hash as u32).swap_bytes()) * self.lines() as u64) >> 32) as usize
     }
@@ -420,7 +420,8 @@ impl<T> SegmentTable<T> {
         Some(element)
     }
 
-    /// The element of a random place, each place equally likely; `None` when the place is free.
+    /// Picks a position in the table uniformly at random, and returns its element. Returns `None` if the
+    /// position is free.
     pub(crate) fn at_random_place(&self, rng: &mut fastrand::Rng) -> Option<&T> {
         let line = self.line(rng.usize(..self.lines().max(1)));
         let place = rng.usize(..Self::PLACES);

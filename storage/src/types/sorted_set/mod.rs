@@ -23,9 +23,9 @@ struct Ordered {
 /// A member in the ordered tree.
 #[derive(Clone, Copy, Debug)]
 struct Ranked {
-    /// The score, rounded. Rounding never reverses the order of two scores, but can make them equal. So where
-    /// two rounded scores differ, the comparison does not need the members, whose memory is mostly not in the
-    /// cache.
+    /// The score, rounded to 32 bits. Rounding never reverses the order of two scores, but can make them
+    /// equal. So if two rounded scores differ, they decide the order, and the members need not be read, which
+    /// would usually miss the CPU cache.
     rounded: f32,
     number: u32,
 }

@@ -13,7 +13,7 @@ use super::id::StreamId;
 use super::node::{Node, StreamEntry};
 use crate::types::deferred_free::free_later;
 
-/// Memory of a node besides the node itself and its bytes: its place in the tree, and the reference counts.
+/// The memory overhead of a node in bytes: its entry in the tree, and the reference counts of its `Arc`.
 const PLACE_BYTES: usize = 3 * size_of::<(StreamId, Arc<Node>)>() / 2 + 16;
 /// Up to this many nodes are removed one by one; more are split off together and passed to [`free_later`].
 const FEW_NODES: usize = 8;
@@ -202,8 +202,9 @@ impl Entries {
         before + node.entries(base).take_while(|entry| entry.id < id).count()
     }
 
-    /// Number of entries that trimming by whole nodes removes. Counts leading nodes while all their IDs are
-    /// below `kept` and the total does not exceed `most`.
+    /// Returns the number of entries that approximate trimming (`~`) removes, which removes only whole nodes.
+    /// Nodes are counted from the start of the stream, as long as all their IDs are below `kept` and the
+    /// total does not exceed `most`.
     pub(crate) fn count_in_whole_nodes(&self, most: u64, kept: Option<StreamId>) -> usize {
         let mut count = 0;
         for (base, node) in &self.nodes {

@@ -6,7 +6,8 @@ use super::id::StreamId;
 use crate::number::parse_i64;
 use crate::types::limits::{STREAM_NODE_MAX_BYTES, STREAM_NODE_MAX_ENTRIES};
 
-/// Counts everything that was ever added to a stream's last node.
+/// Tracks how full a stream's last node is. It counts all entries that were ever added to the node, including
+/// deleted ones.
 #[derive(Default)]
 pub(super) struct Fill {
     /// The node's ID.

@@ -11,10 +11,12 @@ use crate::types::rank_tree::RankTree;
 /// The number of deliveries at which counting stops. It marks an entry that no consumer can handle (XNACK
 /// FATAL).
 pub const DELIVERIES_MAX: u32 = u32::MAX;
-/// Memory of a pending entry, bytes: it is in three trees, whose nodes are not full.
+/// The memory of one pending entry in bytes. The estimate allows for the entry being stored in three trees,
+/// whose nodes are not full.
 pub const PENDING_BYTES: usize =
     (size_of::<Delivered>() + size_of::<(u64, StreamId)>() + size_of::<StreamId>()) * 4 / 3;
-/// The consumer number of a released entry, which has no consumer.
+/// The placeholder consumer number of an entry that XNACK has released, and that therefore belongs to no
+/// consumer.
 const NO_CONSUMER: u32 = u32::MAX;
 
 /// A consumer group.
@@ -66,7 +68,7 @@ pub struct Consumer {
 /// An entry that was delivered and is not acknowledged yet.
 #[derive(Clone, Copy)]
 pub struct Pending<'g> {
-    /// The entry, which may be deleted by now.
+    /// The entry's ID. The entry may have been deleted from the stream since it was delivered.
     pub id: StreamId,
     /// When the entry was last delivered, in milliseconds since 1970; 0 if XNACK has released it.
     pub delivered_ms: u64,
@@ -170,7 +172,7 @@ impl Group {
         Pending { id, delivered_ms: consumer.map_or(0, |_| at_ms), count, consumer }
     }
 
-    /// Number of released entries.
+    /// The number of pending entries that XNACK has released.
     pub fn released_len(&self) -> usize {
         self.released.len()
     }
@@ -284,7 +286,8 @@ impl Group {
         true
     }
 
-    /// Makes the entry pending for this consumer, and no longer for another.
+    /// Makes the entry pending for the consumer with this number. If the entry was pending for another
+    /// consumer, it is taken away from that one.
     pub(super) fn deliver(&mut self, id: StreamId, number: u32, at_ms: u64, count: u32) {
         let delivered = Delivered { id, at_ms, count, consumer: number };
         let known = self.delivered(id);
@@ -306,7 +309,8 @@ impl Group {
         }
     }
 
-    /// Makes the entry pending for no consumer. It is claimed after the entries that were released before.
+    /// Releases the entry (XNACK): it is pending, but belongs to no consumer. Released entries are claimed in
+    /// the order of their release.
     pub(super) fn release(&mut self, id: StreamId, count: u32) {
         let last = self.released.len().checked_sub(1).and_then(|rank| self.released.get(rank));
         self.deliver(id, NO_CONSUMER, last.map_or(0, |(turn, _)| turn + 1), count);

@@ -45,9 +45,9 @@ pub(crate) struct Remembered {
 
 #[derive(Default)]
 struct Producer {
-    /// Keys of [`Idempotency::by_age`], by the message's name.
+    /// For each idempotent ID of this producer, the key of its record in [`Idempotency::by_age`].
     numbers: BTreeMap<Arc<[u8]>, u64>,
-    /// The same keys, ascending.
+    /// The keys of this producer's records in [`Idempotency::by_age`], oldest first.
     by_age: VecDeque<u64>,
 }
 

@@ -29,7 +29,7 @@ const RELEASED: u8 = 5;
 const RETENTION: u8 = 6;
 const MESSAGE: u8 = 7;
 
-/// Most pending entries in one item.
+/// The maximum number of pending entries that are encoded in one item.
 const PENDING_MAX: usize = 1000;
 
 fn put(item: &mut Vec<u8>, bytes: &[u8]) {
@@ -66,7 +66,8 @@ pub(crate) fn message_item(message: &Remembered) -> Vec<u8> {
     item
 }
 
-/// The bytes of an item that are equal on all nodes: without the times at which a consumer was seen.
+/// Returns the part of an encoded item that is the same on all nodes. It excludes a consumer's seen time and
+/// active time, which are not replicated.
 pub(crate) fn replicated_part(item: &[u8]) -> &[u8] {
     let times = if item.first() == Some(&CONSUMER) { 2 * size_of::<u64>() } else { 0 };
     &item[..item.len().saturating_sub(times)]
@@ -171,7 +172,8 @@ impl Stream {
         item
     }
 
-    /// The retention as an item; `None` when the stream has none.
+    /// Encodes the stream's IDMP settings (duration and maximum size) as an item. Returns `None` if the
+    /// stream has none.
     pub(crate) fn retention_item(&self) -> Option<Vec<u8>> {
         let known = self.idempotency()?;
         let Retention { duration_s, names_max } = known.retention();
@@ -219,8 +221,9 @@ impl Stream {
         }
     }
 
-    /// Adds an item to the stream; `false` when it is not a valid item, or does not fit the stream. Pending
-    /// entries may have been added in part then.
+    /// Decodes an item and adds its contents to the stream. Returns `false` if the item is invalid, or
+    /// inconsistent with the stream. In that case some of the item's pending entries may already have been
+    /// added.
     pub(crate) fn add_item(&mut self, item: &[u8]) -> bool {
         let Some((tag, contents)) = item.split_first() else { return false };
         let mut reader = Reader(contents);

@@ -103,8 +103,8 @@ impl Stream {
         self.entries.last()
     }
 
-    /// Number of entries at the front that trimming removes. With `nodes_up_to` only whole nodes are removed,
-    /// and no more entries than this limit; 0 means no limit.
+    /// Returns the number of oldest entries that trimming removes. If `nodes_up_to` is set, trimming is
+    /// approximate (`~`): it removes only whole nodes, and at most that many entries, where 0 means no limit.
     pub fn excess(&self, keep: Keep, nodes_up_to: Option<u64>) -> u64 {
         let length = self.len() as u64;
         let excess = match keep {
@@ -136,8 +136,8 @@ impl Stream {
         self.idempotency.as_deref()
     }
 
-    /// Whether `from` or a later entry was deleted individually. Then the number of entries cannot be found
-    /// by subtraction.
+    /// Whether XDEL has deleted an entry with the ID `from` or a higher one. If so, the number of entries
+    /// after `from` cannot be computed from the stream's counters.
     fn has_holes_from(&self, from: StreamId) -> bool {
         let deleted = self.counters.max_deleted;
         !self.is_empty() && deleted != StreamId::MIN && from <= deleted
@@ -175,8 +175,8 @@ impl Stream {
             && self.groups().all(|(_, group)| group.entries_read() == self.added_up_to(group.last_id()))
     }
 
-    /// Whether no entry after `id` was deleted or trimmed, so that counting on from `id` gives the right
-    /// number.
+    /// Whether no entry after `id` was deleted or trimmed. Only then can a group's `entries-read` be advanced
+    /// by counting the entries after `id`.
     fn is_whole_after(&self, id: StreamId) -> bool {
         id >= self.first_entry_id() && !self.has_holes_from(id)
     }
@@ -350,8 +350,8 @@ impl Stream {
         })
     }
 
-    /// Makes these entries pending for no consumer, each with its number of deliveries. `None` when the group
-    /// does not exist.
+    /// Releases these entries (XNACK): they are pending, but belong to no consumer. Each entry is given with
+    /// its delivery count. Returns `None` if the group does not exist.
     pub(crate) fn release(&mut self, group: &[u8], entries: &[(StreamId, u32)]) -> Option<()> {
         self.change_group(group, |group| entries.iter().for_each(|(id, count)| group.release(*id, *count)))
     }

@@ -183,7 +183,8 @@ impl Node {
         self.count as usize
     }
 
-    /// Number of the node's fields, and their names and first values.
+    /// Returns the number of field names in the node's header, and the bytes that hold these names with the
+    /// values of the first entry.
     fn fields(&self) -> (usize, &[u8]) {
         let mut fields = &self.bytes[..self.start as usize];
         let count = take_number(&mut fields);

@@ -15,7 +15,7 @@ use crate::types::packed::{put_length, take_length};
 const ALPHABET: &[u8; 16] = b"0123456789-.:+TZ";
 /// The longest text that is packed: the length of a timestamp with microseconds and time zone.
 const PACKED_MAX: usize = 32;
-/// What [`PLACES`] has for a character that is not in the alphabet.
+/// The value in [`PLACES`] for a character that is not in the alphabet.
 const ABSENT: u8 = 0xff;
 /// The index of each character in `ALPHABET`.
 const PLACES: [u8; 256] = {

@@ -40,12 +40,12 @@ pub trait KeySource<T> {
     /// only the first.
     fn prefetch(&self, element: &T);
 
-    /// Prefetches the key behind the second pointer, if there is one. Reads the memory that `prefetch` has
-    /// requested.
+    /// If a key is reached through two pointers, prefetches the target of the second pointer. This reads the
+    /// memory that `prefetch` has requested, so call `prefetch` first.
     fn prefetch_behind(&self, _element: &T) {}
 }
 
-/// For elements that hold their own keys.
+/// The [`KeySource`] for elements that contain their own keys.
 pub struct KeyInElement;
 
 impl<T: Keyed> KeySource<T> for KeyInElement {
@@ -79,7 +79,8 @@ struct Many<T> {
     directory: Vec<u32>,
     depth: u32,
     segments: ChunkedVec<Segment<T>>,
-    /// Number of segments with the directory's own depth. When it becomes 0 the directory is halved.
+    /// The number of segments whose depth equals the directory's depth. When there are none left, the
+    /// directory is halved.
     deepest: usize,
     length: usize,
     /// Memory of the segments' tables in bytes, without what the elements own.
@@ -328,8 +329,8 @@ impl<T> Table<T> {
     }
 }
 
-/// Adds an element to a segment. When the segment grows all its elements move, so their keys are
-/// fetched at once, not one by one.
+/// Adds an element to a segment. If the segment has to grow, all its elements are rehashed, so their keys are
+/// prefetched together first.
 fn insert_into<T>(elements: &mut SegmentTable<T>, keys: &impl KeySource<T>, hash: u64, element: T) {
     if elements.is_full() {
         elements.iter().for_each(|element| keys.prefetch(element));

@@ -259,8 +259,8 @@ pub fn encode_in_parts(value: ValueRef<'_>, part_bytes: usize, each: &mut dyn Fn
     part.take().inspect(|bytes| each(bytes));
 }
 
-/// A copy of a value. It needs hardly any memory besides its own: no element is encoded on the way, because
-/// one may be huge.
+/// Copies a value. The elements are copied directly instead of being encoded and decoded, because a single
+/// element may be huge. So hardly any memory is needed besides that of the copy.
 pub fn copy(value: ValueRef<'_>) -> Value {
     match value {
         ValueRef::String(text) => Value::string(text.bytes(&mut itoa::Buffer::new())),
@@ -507,7 +507,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A value that has been read in part.
+/// A value whose decoding has begun but is not complete.
 struct Begun {
     kind: Kind,
     value: Value,

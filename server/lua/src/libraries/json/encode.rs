@@ -31,7 +31,7 @@ struct Writer<'s, 'c> {
 }
 
 impl Writer<'_, '_> {
-    /// Called for each value, and for each piece of a string.
+    /// Checks that the output is not too long. This is called for each value, and for each piece of a string.
     fn check_length(&self) -> Outcome {
         check_length(self.out)
     }
