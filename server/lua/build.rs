@@ -79,9 +79,11 @@ fn apply(&Edit { file, anchor, change }: &Edit, sources: &Path) -> Result<()> {
     let text = fs::read_to_string(&path)?;
     let count = text.matches(anchor).count();
     if count != 1 {
-        return Err(
-            format!("{file} has `{anchor}` {count} times, not once: adapt server/lua/edits.rs").into()
-        );
+        return Err(format!(
+            "cannot patch Lua: {file} contains `{anchor}` {count} times instead of once. Update \
+             server/lua/edits.rs"
+        )
+        .into());
     }
     let new = match change {
         Change::Before(code) => format!("{code}\n{anchor}"),

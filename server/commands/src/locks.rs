@@ -23,7 +23,7 @@ const OWNER_BYTES_MAX: usize = 64 << 10;
 fn holder<'d>(data: &'d LockedSlots<'_>, name: &[u8]) -> CommandResult<Option<(&'d [u8], i64)>> {
     let Some(hash) = data.hash(name)? else { return Ok(None) };
     let holder = hash.get(OWNER).zip(hash.get(TOKEN).and_then(parse_i64));
-    let no_lock = "ERR the key holds a hash that is not a lock of HF.LOCK";
+    let no_lock = "ERR the key holds a hash that is not a lock created by HF.LOCK";
     holder.map(Some).ok_or(CommandError::Text(no_lock.into()))
 }
 
@@ -195,7 +195,7 @@ mod tests {
         tester.run("HSET h owner me");
         for (command, error) in [
             ("HF.LOCK s me PX 1", "WRONGTYPE Operation against a key holding the wrong kind of value"),
-            ("HF.UNLOCK h 1", "ERR the key holds a hash that is not a lock of HF.LOCK"),
+            ("HF.UNLOCK h 1", "ERR the key holds a hash that is not a lock created by HF.LOCK"),
             ("HF.LOCK l me EX 1", "ERR syntax error"),
             ("HF.LOCK l me PX 0", "ERR invalid expire time in 'hf.lock' command"),
             ("HF.EXTEND l 1 PX 9223372036854775807", "ERR invalid expire time in 'hf.extend' command"),

@@ -280,7 +280,10 @@ impl RunningScript {
     }
 
     fn why_ended(&self) -> Option<&str> {
-        self.aborted().or_else(|| self.begins_again().then_some("ERR the script begins again"))
+        self.aborted().or_else(|| {
+            self.begins_again()
+                .then_some("ERR the script is being restarted, because a slot that it needs is not available")
+        })
     }
 
     fn limit(&self) -> TimeLimit {

@@ -52,7 +52,7 @@ impl SearchContext<'_, '_, '_> {
         if self.call.data.database() == DatabaseId::ZERO {
             Ok(())
         } else {
-            Err(CommandError::err("Cannot create index on db != 0, nor use one there"))
+            Err(CommandError::err("Cannot create index on db != 0. Search commands work only in database 0"))
         }
     }
 
@@ -60,7 +60,7 @@ impl SearchContext<'_, '_, '_> {
         if self.indexes.is_on {
             Ok(())
         } else {
-            Err(CommandError::err("This node was started with 'search-indexes no'"))
+            Err(CommandError::err("This node was started with 'search-indexes no', so search is disabled"))
         }
     }
 

@@ -130,7 +130,8 @@ impl Entry {
         let (what, remedy) = match self.stage {
             Stage::TooLarge(bytes) => (
                 format!(
-                    "does not fit into memory: the indexes took {bytes} bytes before this index was complete"
+                    "does not fit into memory: building it stopped when all indexes together took {bytes} \
+                     bytes"
                 ),
                 "raise maxmemory, or remove an index with FT.DROPINDEX",
             ),

@@ -97,8 +97,9 @@ impl Schema {
             CommandResult::<Vec<_>>::from_iter(list.rest().iter().map(|word| utf8(word).map(str::to_owned)))
         };
         while !options.takes("SCHEMA") {
-            let word =
-                options.next_word().ok_or_else(|| CommandError::err("FT.CREATE needs SCHEMA and a field"))?;
+            let word = options
+                .next_word()
+                .ok_or_else(|| CommandError::err("FT.CREATE needs SCHEMA, followed by at least one field"))?;
             match &word.to_ascii_uppercase()[..] {
                 b"ON" if options.takes("HASH") => schema.is_of_json = false,
                 b"ON" if options.takes("JSON") => schema.is_of_json = true,

@@ -247,7 +247,7 @@ pub(crate) fn check_growth(data: &LockedSlots<'_>, bytes: usize, checked: &mut u
     const STEP_BYTES: usize = 8 << 20;
     if bytes > ROW_BYTES_MAX {
         return Err(CommandError::err(format_args!(
-            "the matches take more than {ROW_BYTES_MAX} bytes: narrow the query, or load fewer fields"
+            "the search results take more than {ROW_BYTES_MAX} bytes: narrow the query, or load fewer fields"
         )));
     }
     if bytes > *checked + STEP_BYTES {

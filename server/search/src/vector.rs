@@ -162,7 +162,7 @@ impl Space {
     fn vector(&self, mut numbers: Vec<f64>) -> Result<Vector, String> {
         let length = numbers.iter().map(|number| number * number).sum::<f64>().sqrt();
         if !length.is_finite() {
-            return Err("the length of the vector is not a finite number".to_owned());
+            return Err("the vector contains NaN or infinity, or its magnitude is too large".to_owned());
         }
         if self.metric.1 == Metric::Cosine && length > 0.0 {
             numbers.iter_mut().for_each(|number| *number /= length);

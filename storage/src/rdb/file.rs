@@ -57,14 +57,15 @@ pub enum FileFault {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// The file's header does not name a known RDB version.
-    #[error("it begins with {0:?}, so it is not an RDB file of Redis up to 8.8 or Valkey up to 9.1")]
+    #[error("the file begins with {0:?}, so it is not an RDB file of Redis up to 8.8 or Valkey up to 9.1")]
     Head(String),
     /// The file ends too early.
-    #[error("it is cut short: it ends within the part that begins at byte {0}")]
+    #[error("the RDB file is cut short: it ends within the entry that begins at byte {0}")]
     Short(u64),
     /// A part is damaged or unknown.
     #[error(
-        "the part at byte {at}, of type {kind}{key}, is damaged or of a type that holdfast does not know"
+        "the RDB entry at byte {at}, of type {kind}{key}, is damaged or has a type that holdfast does not \
+         support"
     )]
     Part {
         /// Where the part begins.
@@ -75,7 +76,7 @@ pub enum FileFault {
         key: String,
     },
     /// The CRC is wrong.
-    #[error("it is damaged: its checksum is wrong")]
+    #[error("the RDB file is damaged: its checksum is wrong")]
     Checksum,
 }
 

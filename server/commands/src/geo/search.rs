@@ -99,7 +99,8 @@ fn check_work(set: &SortedSet, shape: &Shape) -> CommandResult {
         candidates(set, shape).filter(|(_, score)| polygon.is_near(GeoPosition::from_score(*score)));
     if set.len() > most && near.nth(most).is_some() {
         let text = format!(
-            "ERR more than {most} members are near this polygon: use fewer vertices, or a smaller area"
+            "ERR more than {most} members are near this polygon, too many to compare with each of its sides. \
+             Use fewer vertices, or a smaller area"
         );
         return Err(CommandError::Text(text.into()));
     }

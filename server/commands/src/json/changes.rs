@@ -107,7 +107,10 @@ impl<'t> Changes<'t> {
 pub(super) fn check_total(bytes: usize) -> CommandResult {
     const MOST: usize = 2 * BYTES_MAX;
     if bytes > MOST {
-        Err(CommandError::err(format_args!("the changes take more than {MOST} bytes")))
+        Err(CommandError::err(format_args!(
+            "the changes of this JSON command would take more than {MOST} bytes of memory. Split the command \
+             into smaller ones"
+        )))
     } else {
         Ok(())
     }

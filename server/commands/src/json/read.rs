@@ -63,8 +63,11 @@ impl<'d> Pieces<'d> {
         reply: &mut ReplyWriter<'_>,
         layout: Layout<'_>,
     ) -> CommandResult {
-        let too_long =
-            || CommandError::err(format_args!("the text would take more than {TEXT_BYTES_MAX} bytes"));
+        let too_long = || {
+            CommandError::err(format_args!(
+                "the JSON text of the reply would take more than {TEXT_BYTES_MAX} bytes. Select fewer values"
+            ))
+        };
         let bytes = self.0.iter().map(|piece| match piece {
             Piece::Mark(mark) => mark.len(),
             Piece::Name(name) => name.as_str().len(),
@@ -81,7 +84,10 @@ impl<'d> Pieces<'d> {
         let bytes_max = TEXT_BYTES_MAX.min(data.memory_left() / 2);
         let text = layout.apply(&compact, bytes_max);
         reply.bulk(&text.ok_or_else(|| {
-            CommandError::err(format_args!("the text would take more than {bytes_max} bytes"))
+            CommandError::err(format_args!(
+                "the formatted JSON text would take more than {bytes_max} bytes. Omit INDENT, NEWLINE and \
+                 SPACE, or select fewer values"
+            ))
         })?);
         Ok(())
     }

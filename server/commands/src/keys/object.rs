@@ -42,7 +42,7 @@ pub fn object(context: &mut DataContext<'_, '_>) -> CommandResult {
             reply.count(data.keyspace(key).frequency(key, data.now_ms()).unwrap_or(0).into());
         }
         _ => {
-            let text = "ERR An LFU maxmemory policy is not selected, so uses of keys are not counted.";
+            let text = "ERR An LFU maxmemory policy is not selected, so access frequency is not tracked.";
             return Err(CommandError::Text(text.into()));
         }
     }

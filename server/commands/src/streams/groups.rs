@@ -74,7 +74,8 @@ pub fn xgroup(context: &mut DataContext<'_, '_>) -> CommandResult {
     let stream = data.stream(key)?;
     if stream.is_none() && !makes_stream {
         return Err(text(
-            "ERR The XGROUP subcommand requires the key to exist. XGROUP CREATE makes the stream if you add MKSTREAM.",
+            "ERR The XGROUP subcommand requires the key to exist. To create an empty stream, add MKSTREAM to \
+             XGROUP CREATE.",
         ));
     }
     let group = stream.and_then(|stream| stream.group(name));

@@ -31,7 +31,7 @@ const BYTES_MAX: usize = 512 << 20;
 pub fn check_length(out: &[u8]) -> Outcome {
     match out.len() {
         ..=0xF_FFFF => Ok(()),
-        length if length > BYTES_MAX => fail_at_own_limit("more than 512 MB cannot be encoded"),
+        length if length > BYTES_MAX => fail_at_own_limit("the encoded value would take more than 512 MB"),
         length if crate::memory::buffer_bytes_max().is_some_and(|max| length > max) => {
             fail_at_own_limit("not enough memory")
         }

@@ -134,7 +134,9 @@ impl<'a> Reader<'_, 'a> {
     fn operand(&mut self) -> CommandResult<Expression> {
         self.parts += 1;
         if self.parts > PARTS_MAX {
-            return Err(CommandError::err(format_args!("an expression may have at most {PARTS_MAX} parts")));
+            return Err(CommandError::err(format_args!(
+                "an expression may have at most {PARTS_MAX} parts (values, signs and parentheses)"
+            )));
         }
         let name = |mark: u8| preceded(mark, take_while(1.., is_in_word));
         let string =

@@ -270,7 +270,8 @@ impl<'a> Plan<'a> {
                         _ => {
                             return Err(unsupported(
                                 function,
-                                "here: REDUCE takes COUNT 0, or COUNT_DISTINCT, SUM, AVG, MIN or MAX with 1 field",
+                                "as a reducer with these arguments. REDUCE supports COUNT with no argument, \
+                                 and COUNT_DISTINCT, SUM, AVG, MIN and MAX with one field",
                             ));
                         }
                     });

@@ -58,7 +58,7 @@ impl<'w> Work<'w> {
         match self.left.get() {
             Some(_) => Ok(()),
             None if matches!(self.limit, Limit::Brief(_)) => Err(RunAgain::SearchTooLong.into()),
-            None => Err(CommandError::err("the query takes too long: give it fewer or narrower conditions")),
+            None => Err(CommandError::err("the query takes too long. Use fewer or more specific conditions")),
         }
     }
 

@@ -121,7 +121,7 @@ impl<'a> Settings<'a> {
                 parser.distances.retain(|(name, _)| !name.is_empty());
                 Ok(Query { condition, nearest, distances: parser.distances })
             }
-            _ => Err(parser.syntax("this is not expected here")),
+            _ => Err(parser.syntax("unexpected text after the end of the query")),
         }
     }
 }
@@ -283,7 +283,7 @@ impl<'a> Parser<'_, 'a> {
                     self.distances[first].0 = unescaped(self.value(value)?);
                 }
                 b"$epsilon" | b"$ef_runtime" | b"$hybrid_policy" | b"$batch_size" => {}
-                _ => return Err(unsupported(name, "as an attribute here")),
+                _ => return Err(unsupported(name, "as an attribute of this condition")),
             }
         }
         Ok(match weight {
@@ -570,7 +570,8 @@ impl<'a> Parser<'_, 'a> {
         let words = self.tokens.words_until(b']').unwrap_or_default();
         let form = || {
             CommandError::err(
-                "Syntax error: after '=>' comes [KNN count @field $vector], with pairs of options",
+                "Syntax error: '=>' must be followed by [KNN count @field $vector], in which each further \
+                 option needs a value",
             )
         };
         let ([knn, count, [b'@', name @ ..], vector], rest) = words.split_first_chunk().ok_or_else(form)?

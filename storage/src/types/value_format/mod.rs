@@ -82,7 +82,7 @@ const EXPIRY_SIZE: usize = 8;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ValueFault {
     /// The bytes end before the value does, or go on after it.
-    #[error("a value has too few or too many bytes, at byte {0}")]
+    #[error("an encoded value is truncated or has trailing bytes (detected at byte {0})")]
     Length(usize),
     /// A version or type that this version of holdfast does not know.
     #[error("value format {version} with type {kind} is not known to this version: {NEEDS_NEWER}")]
@@ -94,7 +94,7 @@ pub enum ValueFault {
     },
     /// An empty collection, a field or member that occurs twice, a score that is not a number, or a string
     /// that is too long.
-    #[error("a value has invalid contents, up to byte {0}")]
+    #[error("an encoded value has invalid contents (detected at byte {0})")]
     Contents(usize),
 }
 
