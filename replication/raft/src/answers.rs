@@ -22,7 +22,8 @@ pub async fn serve(run: impl Fn() -> Option<Arc<Run>>, connection: BusConnection
         while let Some(question) = reader.next().await? {
             let run = run();
             if run.as_ref().is_some_and(|run| !run.identity.starts.is_present(peer, start)) {
-                tracing::warn!(%peer, "a newer process has the peer's id; the connection to the older process is closed");
+                tracing::warn!(%peer, "a newer process uses the same node id as this peer; the connection \
+                    to the older process is closed");
                 return Ok(());
             }
             let answer = match body::decode::<Request>(&question) {

@@ -51,7 +51,9 @@ impl Forks {
         match (other.has_leader, self.has_leader.load(Ordering::Relaxed)) {
             (true, false) => self.publisher.set_lost_fork(),
             (true, true) if !self.is_split.swap(true, Ordering::Relaxed) => tracing::warn!(
-                "the cluster's history has forked, and both sides seem to have a metadata leader. If this persists, stop all nodes of one side, and start them one at a time"
+                "the cluster's history has forked: two groups of nodes have conflicting cluster metadata, \
+                 and each group seems to have its own metadata leader. If this persists, stop all nodes of \
+                 one group, and start them one at a time"
             ),
             _ => {}
         }

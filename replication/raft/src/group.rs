@@ -156,13 +156,16 @@ impl MetadataGroup {
             .await
             .map_err(GroupError::raft)?;
         if !run.wait(FOUNDING_TIME, |metrics| leader_of(metrics).is_some()).await {
-            return Err(GroupError::raft("no leader in a group of one"));
+            return Err(GroupError::raft(
+                "this node did not become the leader of its new metadata group in time, although it is the \
+                 only member",
+            ));
         }
         match run.write(LoggedChange(Change::Found { cluster, node })).await {
             WriteOutcome::Done(outcome, _) => outcome.into_result().map(drop).map_err(GroupError::Raft),
-            WriteOutcome::NotLeader | WriteOutcome::Void => {
-                Err(GroupError::raft("the leader of a group of one is gone"))
-            }
+            WriteOutcome::NotLeader | WriteOutcome::Void => Err(GroupError::raft(
+                "this node is no longer the leader of its new metadata group, although it is the only member",
+            )),
             WriteOutcome::Unknown(why) => Err(GroupError::Raft(why)),
         }
     }

@@ -37,13 +37,13 @@ pub enum RequestError {
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// The connection ended. The request may have arrived.
-    #[error("the connection ended before the answer")]
+    #[error("the connection ended before the answer arrived")]
     Ended,
     /// The answer cannot be read.
     #[error(transparent)]
     Body(#[from] BodyError),
     /// No answer in time. The request may have arrived.
-    #[error("no answer in time")]
+    #[error("no answer in time from the other node")]
     Slow,
     /// The asked node is not in this cluster, or on the other side of a fork. It did not process the request.
     #[error("the other node belongs to another cluster")]
@@ -138,9 +138,10 @@ impl RaftNetwork<TypeConfig> for MemberClient {
             Ok(Answer::Append(response)) => {
                 let member = raft_id(self.target);
                 if self.common.progress.on_answer(member, leader, before, last, &response) {
-                    return Err(
-                        unreachable(&RequestError::Refused("the member has lost its log".into())).into()
-                    );
+                    return Err(unreachable(&RequestError::Refused(
+                        "the member has lost its log of the metadata group".into(),
+                    ))
+                    .into());
                 }
                 if matches!(response, AppendEntriesResponse::Success) {
                     self.common.progress.note_committed(member, leader, committed);

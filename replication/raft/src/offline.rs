@@ -133,7 +133,7 @@ pub fn describe(record: &[u8]) -> String {
             };
             format!("entry {} of term {}: {what}", entry.log_id.index, entry.log_id.leader_id.term)
         }
-        Ok(Record::Truncate(first)) => format!("the entries from {first} on are void"),
+        Ok(Record::Truncate(first)) => format!("the entries from {first} on are discarded"),
         Ok(Record::Purge(last)) => format!("the entries up to {} are in the snapshot", last.index),
         Ok(Record::Snapshot(it)) => {
             format!("a snapshot of the registry at entry {}", index(it.meta.last_log_id))
@@ -141,7 +141,7 @@ pub fn describe(record: &[u8]) -> String {
         Ok(Record::Committed(committed) | Record::State { committed, .. }) => {
             format!("the entries up to {} are committed", index(committed))
         }
-        Ok(Record::Synced(_)) => "the registry, as another member has sent it".to_owned(),
+        Ok(Record::Synced(_)) => "a copy of the registry, received from another member".to_owned(),
     }
 }
 

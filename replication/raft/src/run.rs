@@ -262,7 +262,8 @@ impl Run {
                 Verdict::Unclear | Verdict::Copy { .. }
             ) {
                 let why = format!(
-                    "ERR The leader of the metadata group has heard from node {node} at another address"
+                    "ERR The leader of the metadata group has heard from node {node} at another address, so \
+                     this process may be running on a copy of that node's directory"
                 );
                 return WriteOutcome::Done(LoggedOutcome::Refused(why), 0);
             }
@@ -304,7 +305,11 @@ impl Run {
                 drop(turn);
                 let outcome = self.outcome_of_rejected(&stamped, &before).await;
                 outcome.unwrap_or_else(|| {
-                    WriteOutcome::Unknown("another node was elected leader meanwhile".into())
+                    WriteOutcome::Unknown(
+                        "another node was elected leader of the metadata group while the request was in \
+                         progress"
+                            .into(),
+                    )
                 })
             }
             Err(error) => WriteOutcome::Unknown(error.to_string()),
@@ -363,7 +368,7 @@ impl Run {
     pub async fn stop(&self) {
         self.publisher.end();
         if let Err(error) = self.raft.shutdown().await {
-            tracing::error!(%error, "the metadata group's Raft failed while it stopped");
+            tracing::error!(%error, "the metadata group's Raft reported an error while it was shutting down");
         }
     }
 }

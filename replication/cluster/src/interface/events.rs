@@ -48,7 +48,8 @@ impl Culprit {
             }
             Self::OwnLink => "this machine's network for packet loss, delay and a wrong MTU",
             Self::PathToVoters => {
-                "the network of this machine and of the other voters, and start the replica. To continue with one copy instead: CONFIG SET last-replica-wait 0"
+                "the network of this machine and of the other voters, and start the replica if it is \
+                 stopped. To continue with one copy of the data instead: CONFIG SET last-replica-wait 0"
             }
             Self::FullLink => {
                 "whether slots are migrating, and which clients fetch large replies: COMMANDLOG GET 10 large-reply"
@@ -278,7 +279,9 @@ impl fmt::Display for Event {
             ),
             Self::ElectionFirst { shard, doubt: Doubt::Untrusted } => write!(
                 f,
-                "Requesting an election in shard {shard} before serving: this node's log may have lost its end in a restart of the machine, or its directory was copied"
+                "Requesting an election in shard {shard} before serving: this node's log may have lost its \
+                 end (the newest writes), because the machine was restarted or the node's directory was \
+                 copied"
             ),
             Self::ReplicaLeavesSet { node, why: OutOfSyncReason::Left } => {
                 write!(f, "Replica {node} asks to leave the in-sync set")
@@ -295,7 +298,11 @@ impl fmt::Display for Event {
             }
             Self::NotServingYet(down) => write!(f, "The cluster does not serve yet ({})", down.name()),
             Self::Met { target } => {
-                write!(f, "CLUSTER MEET with {}:{}: that node is a member of this cluster", target.ip, target.bus_port)
+                write!(
+                    f,
+                    "CLUSTER MEET with {}:{}: that node is a member of this cluster",
+                    target.ip, target.bus_port
+                )
             }
             Self::MeetFailed { target, refusal: Some(refusal) } => {
                 write!(f, "CLUSTER MEET with {}:{} failed: {refusal}", target.ip, target.bus_port)
@@ -308,7 +315,8 @@ impl fmt::Display for Event {
             }
             Self::Replacing { old, new } => write!(
                 f,
-                "The empty node {new} takes the place of {old}, which does not answer and will be removed when the new node is in sync"
+                "The empty node {new} takes the place of {old}, which does not answer. The old node will be \
+                 removed when the new node is in sync"
             ),
             Self::HandoverFailed { shard } => write!(f, "The failover of shard {shard} was aborted"),
             Self::CannotWriteLog { shard, to } => {
@@ -324,15 +332,19 @@ impl fmt::Display for Event {
             ),
             Self::StepsDown { shard, to } => write!(
                 f,
-                "Stepping down as the master of shard {shard} in favour of {to}: the log does not reach the replicas in time, although they are healthy. Check this machine's network (packet loss, MTU), disk and processor"
+                "Stepping down as the master of shard {shard} in favour of {to}: this node's log does not \
+                 reach the replicas in time, although the replicas are healthy. Check this machine's \
+                 network (packet loss, MTU), disk and processor"
             ),
             Self::RebalanceHandover { shard, to } => write!(
                 f,
-                "cluster-rebalance-masters: handing shard {shard} over to {to}, so that no machine has more masters than it needs"
+                "cluster-rebalance-masters: handing shard {shard} over to {to}, to spread the masters \
+                 evenly over the machines"
             ),
             Self::MigrateReplica { to } => write!(
                 f,
-                "cluster-allow-replica-migration: {to} has no replica, and this node's master has more replicas than it needs: now following {to}"
+                "cluster-allow-replica-migration: {to} has no replica, and this node's master has more \
+                 replicas than it needs: this node becomes a replica of {to}"
             ),
             Self::Serving(None) => f.write_str("Cluster state changed: ok"),
             Self::Serving(Some(down)) => write!(f, "Cluster state changed: fail ({})", down.name()),
@@ -340,7 +352,8 @@ impl fmt::Display for Event {
             Self::ConnectionRefused(node) => {
                 write!(
                     f,
-                    "The process of node {node} has ended: its host refuses connections to its bus (PFAIL)"
+                    "The process of node {node} has ended: its host refuses connections to its bus port \
+                     (PFAIL)"
                 )
             }
             Self::ClockIsOff { ahead_ms } => write!(
@@ -348,17 +361,21 @@ impl fmt::Display for Event {
                 "Ignoring this machine's clock, because it differs from the cluster's time: check NTP on all machines ahead_ms={ahead_ms}"
             ),
             Self::AwaitsThirdClock => f.write_str(
-                "Not serving yet, because this machine's clock and another voter's disagree, and keys could expire too early. Start the third voter, or correct the wrong clock. The wait lasts five minutes at most",
+                "Not serving yet, because this machine's clock and another voter's disagree, and keys could \
+                 expire too early. Start the third voter, whose clock decides which time is right, or \
+                 correct the wrong clock. The wait lasts five minutes at most",
             ),
             Self::ClockIsRightAgain => {
                 f.write_str("This machine's clock agrees with the cluster's time again")
             }
             Self::LeaseExpired => f.write_str(
-                "This master's lease has run out: reads wait until a majority of the voters answers it again",
+                "This master's lease has run out: reads wait until a majority of the voters answers again \
+                 and confirms that this node is still the master",
             ),
             Self::Durations(Durations { node_timeout_ms, lease_ms }) => write!(
                 f,
-                "The cluster uses cluster-node-timeout {node_timeout_ms} and cluster-lease-time {lease_ms}, the longest that its nodes are configured with"
+                "The cluster uses cluster-node-timeout {node_timeout_ms} and cluster-lease-time {lease_ms}, \
+                 the highest values that any of its nodes is configured with"
             ),
             Self::AnswersAgain(node) => write!(f, "Node {node} answers again"),
             Self::Failed { node, by: None } => {
@@ -370,7 +387,10 @@ impl fmt::Display for Event {
                 write!(f, "An election for shard {shard} begins at epoch {epoch}")
             }
             Self::MasterChanged { shard, epoch, master, was } => {
-                write!(f, "The master of shard {shard} is now {master} at epoch {epoch}; the previous master was {was}")
+                write!(
+                    f,
+                    "The master of shard {shard} is now {master} at epoch {epoch}; the previous master was {was}"
+                )
             }
             Self::UncleanPromotion { shard, epoch, master, kept, in_sync } => {
                 write!(

@@ -152,12 +152,14 @@ impl fmt::Display for AdminError {
             }
             Self::LastCopy(node) => write!(
                 f,
-                "ERR Node {node} is the last living member in sync of a shard with slots, so the keys in those slots would be lost \
-                 with the node. Try again when the shard's master answers, or when the node is master and its slots have moved. If \
-                 the master's data are permanently lost, first run `holdfast cluster accept-loss` for the remaining member"
+                "ERR Node {node} is the last living member in sync of a shard with slots, so the keys in \
+                 those slots would be lost if the node were removed. Try again when the shard's master \
+                 answers, or when the node is master and its slots have moved. If the master's data are \
+                 permanently lost, first run `holdfast cluster accept-loss` for the remaining member"
             ),
             Self::MasterDoesNotAnswer => f.write_str(
-                "ERR This replica's master does not answer, so its data may be the last copy. Try again when the shard has a master that serves",
+                "ERR This replica's master does not answer, so this replica's data may be the last copy. \
+                 Try again when the shard has a master that serves",
             ),
             Self::StillInSync => f.write_str(
                 "ERR This replica is in sync, and its master does not answer: the writes that both nodes have acknowledged may be on \
@@ -175,7 +177,8 @@ impl fmt::Display for AdminError {
                 others.iter().try_for_each(|voter| write!(f, ", {voter}"))
             }
             Self::UsersNotConfirmed => f.write_str(
-                "CLUSTERDOWN The users are changed, but not all nodes have confirmed the change in time: some nodes may still apply the old rules",
+                "CLUSTERDOWN The users are changed, but not all nodes have confirmed the change in time: \
+                 some nodes may still apply the old ACL rules",
             ),
             Self::Failed(why) => write!(f, "ERR {why}"),
         }

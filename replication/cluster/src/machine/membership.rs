@@ -87,8 +87,9 @@ impl Cluster {
         if node == self.me {
             return self.on_registry(now_ms, registry, out);
         }
-        let unknown =
-            AdminError::NotMade(ProposalError::OutcomeUnknown("this node was reset meanwhile".into()));
+        let unknown = AdminError::NotMade(ProposalError::OutcomeUnknown(
+            "this node was reset while the request was in progress".into(),
+        ));
         out.answers.extend(self.proposed_for.values().map(|ticket| (*ticket, Err(unknown.clone()))));
         self.fail_users_waits(out);
         let stopped_by = self.auto_join.stopped_by;

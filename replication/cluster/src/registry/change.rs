@@ -488,7 +488,7 @@ pub enum Refusal {
     NothingToAccept,
     /// A master is to hand over its shard and has no healthy replica, or the node is not a master.
     NoReplicaTakesOver(ShardId),
-    /// A majority of the voters cannot be reached, so nothing can be decided.
+    /// A majority of the voters cannot be reached, so the registry cannot be changed.
     NoMajority,
     /// CLUSTER MEET between two clusters that each have more than one node, or keys.
     MergeRefused,
@@ -543,7 +543,9 @@ impl fmt::Display for Refusal {
                 f.write_str("To set a master the node must be empty and without assigned slots.")
             }
             Self::StaleIncarnation { recorded } => {
-                write!(f, "Another start of this node is known (incarnation {recorded}), and the current start is not a successor of that start")
+                write!(f, "Another start of this node is known (incarnation {recorded}), and the current \
+                    start is not a successor of that start: this process may be running on an old copy of \
+                    the node's directory")
             }
             Self::ShardConfigChanged { shard, now } => {
                 write!(f, "Shard {shard} has changed: its epoch is now {} and its master is {}", now.epoch, now.master)
@@ -554,12 +556,15 @@ impl fmt::Display for Refusal {
             Self::NotAMember(node) => write!(f, "Node {node} is not a member of the shard"),
             Self::InSyncSetChanged => f.write_str("The in-sync set has changed since the request was made"),
             Self::UncleanNotAllowed(shard) => {
-                write!(f, "Shard {shard} promotes only members of its in-sync set")
+                write!(f, "Shard {shard} promotes only members of its in-sync set, because other members \
+                    may lack acknowledged writes")
             }
             Self::VotersChanged => f.write_str("The set of voters has changed since the request was made"),
             Self::BadVoters => f.write_str("The number of voters must be odd"),
-            Self::LearnersChanged => f.write_str("The learners of the metadata group or the members have changed since the request was made"),
-            Self::UsersChanged => f.write_str("Other clients are changing the users; try again"),
+            Self::LearnersChanged => f.write_str("The cluster's members, or the non-voting members of the \
+                metadata group, have changed since the request was made"),
+            Self::UsersChanged => f.write_str("Other clients are changing the users (ACL) at the same time; \
+                try again"),
             Self::ConfigEpochNotAlone => f.write_str(
                 "The user can assign a config epoch only when the node does not know any other node.",
             ),
@@ -569,7 +574,8 @@ impl fmt::Display for Refusal {
                 f.write_str("Master is down or failed, please use CLUSTER FAILOVER FORCE")
             }
             Self::FailoverCannotWrite => f.write_str(
-                "This replica cannot write its log: its disk is full, hangs or has failed. Free space on it, or choose another replica",
+                "This replica cannot write its log: its disk is full, hangs or has failed. Free space on \
+                 the disk, or choose another replica",
             ),
             Self::FailoverOutOfSync { in_sync } => write!(
                 f,
@@ -579,8 +585,9 @@ impl fmt::Display for Refusal {
             ),
             Self::LossNotNeeded { members } => write!(
                 f,
-                "No write has to be lost: {} may have all acknowledged writes, and will take over as soon as possible. If the data \
-                 of such a member are lost, stop that member, and try again when it is marked as failed",
+                "No write has to be lost: {} may still hold all acknowledged writes, and will take over as \
+                 soon as possible. If the data of such a member are lost, stop that member, and try again \
+                 when it is marked as failed",
                 members.join(", ")
             ),
             Self::FresherMember { address } => {
@@ -590,7 +597,8 @@ impl fmt::Display for Refusal {
             Self::NoReplicaTakesOver(shard) => {
                 write!(f, "No replica of shard {shard} can take over: none is healthy")
             }
-            Self::NoMajority => f.write_str("No majority of the voters is reachable, so nothing can be decided"),
+            Self::NoMajority => f.write_str("No majority of the voters is reachable, so the cluster cannot \
+                elect a master or change its configuration"),
             Self::MergeRefused => f.write_str(
                 "Two clusters can't be merged: one of the two nodes must be alone and hold no keys",
             ),
@@ -599,21 +607,26 @@ impl fmt::Display for Refusal {
                  directory",
             ),
             Self::NotJoined => f.write_str(
-                "The cluster has admitted this node, but has sent nothing to it. Check that the cluster's nodes can reach this node's bus port. The join is retried automatically",
+                "The cluster has admitted this node, but no message from the cluster has arrived since. \
+                 Check that the cluster's nodes can reach this node's bus port. The join is retried \
+                 automatically",
             ),
             Self::Joining => f.write_str(
-                "This node has been admitted to another cluster and cannot leave its own metadata group. See this node's log for the reason. The join is retried automatically",
+                "This node has been admitted to another cluster and cannot leave its own metadata group, \
+                 which it must do to complete the join. See this node's log for the reason. The join is \
+                 retried automatically",
             ),
-            Self::NotReached(why) => write!(f, "The node cannot be met: {why}"),
+            Self::NotReached(why) => write!(f, "The node cannot be met (CLUSTER MEET failed): {why}"),
             Self::OtherReplicaSet { of_node, of_members } => write!(
                 f,
-                "A node with {} cannot be in one cluster with nodes that have {}. Give all members the same replica-set",
+                "A node with {} cannot be in one cluster with nodes that have {}. Give all members the same \
+                 replica-set setting",
                 directive(of_node.as_deref()),
                 directive(of_members.as_deref())
             ),
             Self::ReplicaSetKeepsSlots => f.write_str(
-                "The master of a replica set has all slots: they cannot be divided, moved or removed. For several masters, make a cluster and \
-                 copy the keys with `holdfast import`",
+                "The master of a replica set has all slots: they cannot be divided, moved or removed. To \
+                 use several masters, create a sharded cluster and copy the keys with `holdfast import`",
             ),
             Self::WitnessHoldsNoData => {
                 f.write_str("A witness only votes: it gets no slots, is not a replica, and has no replicas")
@@ -621,7 +634,8 @@ impl fmt::Display for Refusal {
             Self::NoVacancy(obstacle) => write!(f, "The node cannot join automatically: {obstacle}"),
             Self::WitnessWithData => f.write_str("A member with data cannot become a witness"),
             Self::ReplicateOtherMember => {
-                f.write_str("In a replica set every replica follows the master that has the slots: name that master")
+                f.write_str("In a replica set every replica follows the master that has the slots: specify \
+                    that master's id")
             }
         }
     }

@@ -62,11 +62,13 @@ impl Obstacle {
     pub const fn remedy(self) -> &'static str {
         match self {
             Self::NoAnswer => {
-                "start the other members, and check cluster-seeds, cluster-secret, and that this node's holdfast is not older. Only if there is no cluster yet, run holdfast cluster create"
+                "start the other members, and check cluster-seeds, cluster-secret, and that this node's \
+                 holdfast is not older than the members' version. Only if there is no cluster yet, run \
+                 holdfast cluster create"
             }
             Self::WasRemoved => "stop the node, or restart it to let it join again",
             Self::OtherName => {
-                "give this node the same replica-set as the members, or change its cluster-seeds"
+                "give this node the same replica-set setting as the members, or change its cluster-seeds"
             }
             Self::NoMajority => {
                 "start the members that do not answer, with their disks. If most members are permanently lost, run holdfast cluster recover (docs/operations/runbook/majority-lost.md)"
@@ -98,10 +100,20 @@ impl fmt::Display for Obstacle {
             Self::NoMajority => "a majority of the cluster's voters is not available",
             Self::NameInUse => "a member with the same host and port is still running",
             Self::NoPassword => "the node was started without a password, and the cluster has one",
-            Self::NotFailed => "the cluster has not marked the old member as failed yet",
-            Self::OtherKind => "only one of the old member and the new node is a witness",
-            Self::OnlyCopy => "the old member may have the only copy of a write",
-            Self::NoNamesake => "no member of the sharded cluster has the same host and port",
+            Self::NotFailed => {
+                "the cluster has not marked the old member as failed yet, so the new node cannot replace it"
+            }
+            Self::OtherKind => {
+                "the new node cannot replace the old member, because one of them is a witness (it only \
+                 votes) and the other is a data node"
+            }
+            Self::OnlyCopy => {
+                "the old member may have the only copy of a write, so the new node must not replace it"
+            }
+            Self::NoNamesake => {
+                "no member of the sharded cluster has the same host and port, so there is no member for the \
+                 new node to replace"
+            }
             Self::NoMaster => "the old member's shard has no working master, or the voters have no leader",
         })
     }

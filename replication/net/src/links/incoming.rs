@@ -134,7 +134,8 @@ async fn read_gossip(common: &Common, connection: BusConnection, from: SocketAdd
             }
         };
         if !starts.note_heard(peer, start) {
-            tracing::warn!(%peer, "a newer process has the peer's id; the connection to the older process is closed");
+            tracing::warn!(%peer, "a newer process uses the same node id as this peer; the connection to \
+                the older process is closed");
             return;
         }
         if common.events.send(ConnectionEvent::Received { message, from }).await.is_err() {

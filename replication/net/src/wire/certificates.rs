@@ -79,7 +79,10 @@ impl Authorities {
         }
         let revoked = lists.iter().map(|list| OwnedCertRevocationList::from_der(list).map(Into::into));
         let revoked = revoked.collect::<Result<_, _>>().map_err(|error| {
-            format!("a revocation list cannot be read ({error}): it needs version 2, with a CRL number")
+            format!(
+                "a revocation list cannot be read ({error}): the list must be a version 2 CRL that contains \
+                 a CRL number"
+            )
         })?;
         Ok(Self { roots, revoked })
     }

@@ -386,7 +386,8 @@ impl Pack for FormatLevel {
         match (Self(u16::deserialize(from)?), Self::newest()) {
             (level, newest) if level <= newest => Ok(level),
             (level, newest) => Err(D::Error::custom(format!(
-                "the cluster has format level {level}, and this program knows up to {newest}: {NEEDS_NEWER}"
+                "the cluster has format level {level}, but this holdfast version supports only levels up to \
+                 {newest}: {NEEDS_NEWER}"
             ))),
         }
     }

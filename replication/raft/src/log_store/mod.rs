@@ -274,8 +274,9 @@ pub enum LogStoreError {
     #[error("the metadata group's log: {0}{advice}", advice = advice(.0))]
     Open(#[from] OpenError),
     /// The entries have a gap.
-    #[error("{path}: the metadata group's log has no entry {missing}, but later ones; restore the directory, or \
-             move the node's whole directory away and add the node, empty, as a new replica", path = path.display())]
+    #[error("{path}: the metadata group's log has no entry {missing}, although it contains later entries; \
+        restore the directory, or move the node's whole directory away and add the node, empty, as a new \
+        replica", path = path.display())]
     Hole {
         /// The directory.
         path: std::path::PathBuf,
@@ -283,8 +284,9 @@ pub enum LogStoreError {
         missing: u64,
     },
     /// Entries were dropped that no snapshot contains.
-    #[error("{path}: the metadata group's log dropped entries that no snapshot has; restore the directory, or move the \
-             node's whole directory away and add the node, empty, as a new replica", path = path.display())]
+    #[error("{path}: the metadata group's log dropped entries that no snapshot contains; restore the \
+        directory, or move the node's whole directory away and add the node, empty, as a new \
+        replica", path = path.display())]
     NoSnapshot {
         /// The directory.
         path: std::path::PathBuf,
@@ -536,7 +538,7 @@ impl LogStore {
     async fn wait_for_turn(&self) -> io::Result<tokio::sync::MutexGuard<'_, u64>> {
         let begun = self.inner.writing.lock().await;
         if *begun != self.begun {
-            return Err(io::Error::other("the node has left this group"));
+            return Err(io::Error::other("the node has left this metadata group"));
         }
         Ok(begun)
     }

@@ -160,7 +160,8 @@ pub async fn follow(
                 if node.times_wrong() > times_wrong {
                     tracing::error!(
                         sync_source = %target,
-                        "this node's registry differs from another node's of the same version; the whole registry is copied again"
+                        "this node's registry differs from another node's, although both copies have the \
+                         same version number; the whole registry is copied again"
                     );
                 }
             }
@@ -173,7 +174,8 @@ pub async fn follow(
         }
         let uses_sync = sync_client.publisher.uses_sync();
         if uses_sync && !used_sync {
-            tracing::info!(sync_source = %target, "this node gets the registry from another node");
+            tracing::info!(sync_source = %target, "this node gets the registry from another node, instead \
+                of from the metadata group's Raft log");
         }
         used_sync = uses_sync;
     }

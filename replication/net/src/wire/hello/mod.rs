@@ -50,7 +50,8 @@ use crate::wire::tls::{self, TlsReader, TlsWriter};
 pub const HELLO_TIME_MS: u64 = 10_000;
 
 /// Advice for the operator, appended to the error about a wrong secret.
-const SAME_SECRET: &str = "Set the same cluster-secret on all nodes; without one a node can join only with the password of a user `default` that has all permissions";
+const SAME_SECRET: &str = "Set the same cluster-secret on all nodes. Without a cluster-secret, a node can \
+    join only if it knows the password of the user `default`, and that user has all permissions";
 
 const PROOF_OF_DIALER: &[u8] = b"holdfast bus: dialer\0";
 const PROOF_OF_LISTENER: &[u8] = b"holdfast bus: listener\0";
@@ -163,12 +164,14 @@ pub enum HelloError {
     Frame(FrameError),
     /// The other side does not speak TLS 1.3, or one side refuses the other's certificate.
     #[error(
-        "TLS failed: {0}. With tls-replication or tls-cluster, each node needs a certificate of an authority in the others' tls-ca-cert-file"
+        "TLS failed: {0}. With tls-replication or tls-cluster, each node needs a certificate signed by a CA \
+         that is in the other nodes' tls-ca-cert-file"
     )]
     Tls(rustls::Error),
     /// The other side closed the connection. A listener that does not accept the proof gives no other answer.
     #[error(
-        "the other node hung up during the hello: it has stopped, has another cluster-secret, refuses this node's certificate, or runs without cluster-enabled. {SAME_SECRET}"
+        "the other node hung up during the handshake: it has stopped, has another cluster-secret, refuses \
+         this node's certificate, or runs without cluster-enabled. {SAME_SECRET}"
     )]
     HungUp,
     /// The hello took longer than [`HELLO_TIME_MS`].
@@ -204,7 +207,7 @@ pub enum HelloError {
         found: NodeId,
     },
     /// Both ends are this node.
-    #[error("this node dialed itself")]
+    #[error("this node dialed itself: the address that it connected to is its own")]
     Myself,
     /// The other end has this node's id and is another process: one of the two runs on a copy of the other's
     /// directory.
@@ -270,11 +273,13 @@ fn level_text(level: u16) -> String {
     match FormatLevel::newest().0 {
         newest if level > newest => {
             format!(
-                "the other node has format level {level}, and this program knows up to {newest}: {NEEDS_NEWER}"
+                "the other node has format level {level}, but this holdfast version supports only levels up \
+                 to {newest}: {NEEDS_NEWER}"
             )
         }
         _ => format!(
-            "the other node knows only format level {level}, and this cluster's upgrade is finished: install the newer holdfast there"
+            "the other node supports only format level {level}, but this cluster has finished its upgrade \
+             to a higher level: install the newer holdfast on the other node"
         ),
     }
 }
@@ -431,7 +436,7 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let kind =
         FrameKind::from_number(hello.kind).filter(|kind| *kind != FrameKind::Hello).ok_or_else(|| {
             HelloError::Malformed(format!(
-                "unknown kind of connection {}, perhaps of a later version",
+                "unknown kind of connection {}: the other node may run a newer holdfast",
                 hello.kind
             ))
         })?;
