@@ -48,8 +48,8 @@ pub async fn serve(run: impl Fn() -> Option<Arc<Run>>, connection: BusConnection
 async fn answer(run: Option<Arc<Run>>, request: Request) -> Answer {
     let Some(run) = run.filter(|run| run.cluster == request.cluster) else { return Answer::OtherCluster };
     let forks = &run.clients.forks;
-    // A new leader's first entry does not change the registry, so the registries' lineages may still agree
-    // although the logs have forked.
+    // Compare the logs too, and not only the registries. A new leader's first entry does not change the
+    // registry, so the registries may still agree although the logs have forked.
     let replaces_committed =
         || matches!(&request.question, Question::Append(append) if run.store.is_contradicted_by(append));
     if (forks.has_forked(&request.side) || replaces_committed()) && !sabotage::is_on(Switch::ForksIgnored) {
@@ -85,8 +85,8 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
             run.leader_watch.note_message(request.vote.leader_id().voted_for());
             run.raft.install_snapshot(request).await.map_or_else(|e| failed(e.to_string()), Answer::Snapshot)
         }
-        // The asking node's log is too short to get this node's vote, and its higher term would depose the
-        // member that does get the vote.
+        // Say no, because the asking node's log is too short to get this node's vote. If that node stood for
+        // election, its higher term would depose the member that does get the vote.
         Question::MayStand(last) if last < run.store.last_log_id() => Answer::MayStand(false),
         Question::MayStand(_) => {
             let lives = run.leader_watch.may_have_leader(&run.raft.metrics().borrow(), run.settings);
@@ -109,7 +109,8 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
     }
 }
 
-/// Long poll of registry sync: answers when this node's state is newer than `having`, or after a timeout.
+/// Answers a long poll for changes of the registry. The answer is sent when this node's state is newer than
+/// `having`, or after a timeout.
 async fn news(run: &Run, having: &Having) -> Answer {
     let mut state = run.watch();
     let until_ms = platform::now_ms() + run.settings.sync_pause_ms();

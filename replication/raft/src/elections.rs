@@ -37,14 +37,15 @@ const TURN_MS: u64 = 150;
 const TURN_LOOK_MS: u64 = 20;
 /// A leader's last messages may still be read for this long after its process is known to have ended.
 const LATE_MESSAGES_MS: u64 = 500;
-/// Time that a candidate gets to win, since votes are synced to disks. It doubles after each failure, up to a
-/// limit.
+/// The time that a candidate gets to win an election. It must allow for syncing the votes to disk. The time
+/// doubles after each failure, up to a limit.
 const CANDIDATE_MS: u64 = 300;
 const CANDIDATE_MS_MAX: u64 = 3000;
-/// A candidate gets extra time for this many syncs: the voter's vote, its own first entry, and one to spare.
+/// A candidate gets extra time for this many disk syncs: one for the voter's vote, one for the candidate's
+/// own first entry, and one in reserve.
 const CANDIDATE_SYNCS: u64 = 3;
-/// A member asks to become leader only after it has wanted to for this long, so that a new master's own
-/// changes are committed first.
+/// A member asks to become the leader only after it has wanted to lead for this long. This lets the changes
+/// of a node that has just become master be committed first.
 const TAKE_OVER_AFTER_MS: u64 = 500;
 /// Pause after an attempt to take over.
 const TAKE_OVER_AGAIN_MS: u64 = 3000;
@@ -145,9 +146,10 @@ impl LeaderWatch {
         last.refused_term = last.refused_term.max(term);
     }
 
-    /// How many terms this node advances from `term` when it stands. openraft refuses a candidate whose log
-    /// is too short without adopting its term. Advancing by one would only tie with that candidate, and lose
-    /// to it if it has the higher id. That could repeat for ever with no winner.
+    /// By how many terms this node advances from `term` when it stands for election. openraft rejects a
+    /// candidate whose log is too short, but does not adopt that candidate's term. If this node advanced by
+    /// only one term, it would tie with that candidate, and would lose if the candidate has the higher id.
+    /// That could repeat for ever without a winner.
     fn terms_to_advance(&self, term: u64) -> u64 {
         if self.last.lock().refused_term > term { 2 } else { 1 }
     }
@@ -165,8 +167,8 @@ impl LeaderWatch {
         now_ms >= last.voted_until_ms && now_ms.saturating_sub(last.heard_ms) >= silent_ms
     }
 
-    /// Whether there may be a leader, as far as this node knows: it leads with a majority itself, or has
-    /// heard from a leader lately.
+    /// Whether there may be a leader, as far as this node knows. That is the case if this node is the leader
+    /// and has a majority, or if it has heard from a leader recently.
     pub fn may_have_leader(&self, metrics: &Metrics, settings: Settings) -> bool {
         let slow_ms = Settings::slow_silence_ms(&self.disk);
         if metrics.current_leader == Some(metrics.id) {
@@ -250,7 +252,7 @@ pub async fn take_over(
 ) {
     let metrics = raft.metrics();
     let settings = clients.settings;
-    // On a slow disk an election would stop the group for seconds.
+    // Do not take over on a slow disk, because the election would stop the metadata group for seconds.
     let is_wanted = || {
         leader_watch.wants_lead.load(Ordering::Relaxed)
             && leader_watch.may_lead()
@@ -291,7 +293,8 @@ pub async fn take_over(
 
 /// Whether the last leader has been silent for so long that it is this node's turn to stand for election.
 fn is_due(leader_watch: &LeaderWatch, metrics: &Metrics, settings: Settings) -> bool {
-    // Raft may be storing a leader's entries, or a vote.
+    // Do not stand for election while the disk is busy, because Raft may be storing a leader's entries, or a
+    // vote.
     if metrics.current_leader == Some(metrics.id) || leader_watch.disk.is_busy() {
         return false;
     }
@@ -357,7 +360,7 @@ async fn majority_agrees(
         !configs.is_empty()
             && configs.iter().all(|voters| voters.intersection(agreeing).count() * 2 > voters.len())
     };
-    // Bounded, because a voter's agreement goes stale.
+    // Limit the wait, because a voter's agreement that there is no leader becomes outdated.
     let until_ms = platform::now_ms() + settings.connect_ms() + settings.lease_ms();
     while is_due() && platform::now_ms() < until_ms {
         if is_majority(&agreeing) {

@@ -22,7 +22,8 @@ use super::settings::Settings;
 use super::{answers, forgotten, proposals};
 use crate::messages::{LoggedChange, RaftMember, raft_id};
 
-/// Time limit for the election in a group of one. It takes longer only if the disk hangs.
+/// Time limit for electing the leader of a new metadata group whose only member is this node. The election
+/// takes longer only if the disk hangs.
 const FOUNDING_TIME: Duration = Duration::from_secs(60);
 
 struct Shared {
@@ -35,7 +36,8 @@ struct Shared {
     run: Mutex<Option<Arc<Run>>>,
 }
 
-/// This node's part in the metadata group.
+/// This node's membership in the metadata group, which is the Raft group that orders the changes of the
+/// registry.
 #[derive(Clone)]
 pub struct MetadataGroup(Arc<Shared>);
 
@@ -81,8 +83,8 @@ impl MetadataGroup {
         if let Some(group) = group {
             let run = this.start(store, group.cluster, identity).await?;
             if group.founder {
-                // Wait briefly for the registry: it may be only in entries that are not yet known to be
-                // committed.
+                // Wait briefly for the registry, because it may be stored only in log entries that are not
+                // yet known to be committed.
                 let soon = Duration::from_millis(settings.lease_ms());
                 let mut group_state = this.watch();
                 run.wait(soon, |_| group_state.borrow_and_update().registry.is_founded()).await;
@@ -129,8 +131,8 @@ impl MetadataGroup {
         current_group(&run.store).map(|group| group.cluster)
     }
 
-    /// Whether this node was stopped while it founded a cluster: then there is no cluster yet, but its
-    /// group's log has begun.
+    /// Whether this node was stopped while it was founding a cluster. In that case there is no cluster yet,
+    /// but the metadata group's log has already been created.
     pub async fn is_half_founded(&self) -> bool {
         let group = self.0.store.lock().await.group();
         group.is_some_and(|group| group.founder) && self.cluster().is_none()
@@ -261,7 +263,7 @@ impl MetadataGroup {
         }
     }
 
-    /// Notes whether this node should take over the lead from a living leader.
+    /// Notes whether this node should take over as leader although the current leader is alive.
     pub fn set_wants_lead(&self, wants_lead: bool) {
         if let Some(run) = self.run() {
             run.leader_watch.set_wants_lead(wants_lead);

@@ -19,7 +19,7 @@ pub mod settings;
 mod member_progress;
 /// Publishes the group's decisions on this node.
 pub mod publisher;
-/// Keeps the two sides of a fork apart.
+/// Keeps nodes with diverged (forked) Raft logs from exchanging Raft requests.
 mod forks;
 /// Sends requests to other members.
 mod network;

@@ -42,7 +42,7 @@ impl MemberProgress {
         reported.upto = reported.upto.max(upto);
     }
 
-    /// Notes the commit index that was sent to a member, capped at the entries that it has.
+    /// Notes the commit index that was sent to a member. The index is capped at the member's last entry.
     pub fn note_committed(&self, member: u64, leader: Vote<u64>, committed: Option<LogId<u64>>) {
         let mut inner = self.0.lock();
         if let Some(reported) = inner.reported.get_mut(&member).filter(|reported| reported.leader == leader) {

@@ -30,10 +30,10 @@ enum Step {
     Remove(BTreeSet<u64>),
 }
 
-/// The Raft members that must leave the group, each with the time at which this was noticed and the last
-/// entry that was applied at that time. These members should first learn that they were forgotten, or that
-/// they must use registry sync. So each member is removed only when it knows that its entry is committed, or
-/// after [`LEAVING_MS`].
+/// The Raft members that must leave the metadata group. Each has the time at which this was noticed, and the
+/// index of the last entry that was applied at that time. These members should first learn that they were
+/// forgotten, or that they must fetch the registry from other members from now on. So each member is removed
+/// only when it knows that this entry is committed, or after [`LEAVING_MS`].
 type LeavingMembers = BTreeMap<u64, (u64, u64)>;
 
 /// The next step that brings Raft's membership closer to the registry, if one is needed.
@@ -59,8 +59,8 @@ fn next_step(
     let lost = progress.lost();
     let lost: BTreeSet<u64> = membership.nodes().map(|(&id, _)| id).filter(|id| lost.contains(id)).collect();
     if !lost.is_empty() {
-        // Members that lost their logs leave and rejoin empty. As voters they might elect a leader that lacks
-        // the same entries.
+        // Members that have lost their logs leave the group, and rejoin it empty. If they stayed voters, they
+        // might elect a leader that lacks the entries that they have lost.
         let others: BTreeSet<u64> = voters.difference(&lost).copied().collect();
         let vote = membership.get_joint_config()[..] != [others.clone()];
         return if vote {
@@ -78,7 +78,8 @@ fn next_step(
         if !registry.group_may_follow() {
             return None;
         }
-        // If most voters were behind, nothing could be committed.
+        // Change the voters only if most of the new voters are up to date, because otherwise nothing could be
+        // committed.
         let up_to_date =
             |id: u64| id == metrics.id || has(id).is_some_and(|index| index + BEHIND_MAX >= newest);
         let ready = voters.iter().filter(|&&id| up_to_date(id)).count();
@@ -102,10 +103,11 @@ fn next_step(
     (!gone.is_empty()).then_some(Step::Remove(gone))
 }
 
-/// Called before Raft starts. Drops the entry by which this node, as leader, removed itself from the voters,
-/// unless that entry is known to be committed. If no other member has the entry, this node would neither
-/// stand for election nor vote for a shorter log, while the others may still need its vote. Nothing is lost,
-/// because from that entry on, this node was not part of any commit quorum.
+/// Called before Raft starts. Removes the log entry by which this node, as leader, removed itself from the
+/// voters, unless that entry is known to be committed. If the entry stayed and no other member had it, this
+/// node would neither stand for election nor vote for a member with a shorter log, although the other members
+/// may still need its vote. Removing the entry loses nothing, because from that entry on, this node was not
+/// part of any commit quorum.
 ///
 /// # Errors
 /// When the log cannot be written.

@@ -209,7 +209,7 @@ pub struct MemberClients {
     pub disk: DiskTime,
     /// Which entries the members have.
     pub progress: MemberProgress,
-    /// This node's side of a fork.
+    /// Detects whether another node's history has diverged (forked) from this node's history.
     pub forks: Forks,
 }
 

@@ -116,9 +116,9 @@ async fn attempt(run: &Run, change: &LoggedChange) -> Attempt {
     }
 }
 
-/// Asks each voter in turn, except `unreached`. Voters that do not lead pass the change on. So a master can
-/// hand over although its disk hangs and its Raft does not know which node leads, and it can drop a replica
-/// although the path to the leader is cut.
+/// Sends the change to each voter in turn, except `unreached`. A voter that is not the leader forwards the
+/// change to the leader. This lets a master hand over although its disk hangs and its Raft does not know the
+/// leader. It also lets a master drop a replica although its network path to the leader is cut.
 async fn ask_voters(run: &Run, change: &LoggedChange, unreached: Option<NodeId>) -> Attempt {
     let registry = run.registry();
     let is_other = |voter: &&NodeId| **voter != run.identity.node && Some(**voter) != unreached;
@@ -141,7 +141,8 @@ async fn ask_voters(run: &Run, change: &LoggedChange, unreached: Option<NodeId>)
 async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
     // Use a new connection each time: an old one may be dead without this node knowing it.
     let mut client = run.clients.client_for(&RaftMember::new(member));
-    // The host of a paused process accepts connections, but the handshake never completes.
+    // Also give up when the member's gossip stops. The host of a paused process still accepts connections,
+    // but the handshake never completes.
     let falls_silent = async {
         platform::sleep_ms(run.settings.timeout_ms()).await;
         while !run.has_fallen_silent(member) {
@@ -149,8 +150,8 @@ async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
         }
         platform::sleep_ms(run.settings.lease_ms()).await;
     };
-    // After any failure, even if the process has ended, the voters are asked. The next leader may not know
-    // this node's new address, so this node might never hear from that leader.
+    // After any failure, ask the voters, even if the leader's process has ended. Waiting for the next leader
+    // would not work: it may not know this node's new address, so this node might never hear from it.
     tokio::select! {
         connected = client.connect() => if connected.is_err() { return Attempt::Unreached },
         () = falls_silent => return Attempt::Unreached,

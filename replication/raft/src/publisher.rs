@@ -16,7 +16,8 @@ use tokio::sync::watch;
 /// What the group has decided, as far as this node knows.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct GroupState {
-    /// The newest registry. While this node has no registry, this is one that is not founded.
+    /// The newest registry. Until this node has received one, this is an empty registry in which no cluster
+    /// is founded.
     pub registry: Arc<Registry>,
     /// The node that leads the group.
     pub leader: Option<NodeId>,
@@ -75,7 +76,7 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// A publisher for a new run.
+    /// Creates the publisher for a new Raft instance.
     pub fn begin(me: NodeId, group_state: watch::Sender<GroupState>, book: AddressBook) -> Self {
         Self { me, group_state, sources: Arc::default(), book, is_over: Arc::default() }
     }
@@ -102,8 +103,8 @@ impl Publisher {
         });
     }
 
-    /// Skips Raft's registries until the committed entry `index` is reached. A target that is already set is
-    /// kept, so that skipping ends however fast the log grows.
+    /// Publishes no registry from Raft until the committed entry `index` has been applied. If such a target
+    /// index is already set, it is kept, so that publishing resumes however fast the log grows.
     pub fn skip_until(&self, index: u64) {
         self.sources.lock().skips_until.get_or_insert(index);
     }

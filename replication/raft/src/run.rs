@@ -233,7 +233,8 @@ impl Run {
     }
 
     /// Whether a member whose last entry is `last` may take over as leader. If so, this leader accepts no
-    /// changes for a moment, because with a longer log it would refuse to vote for that member.
+    /// changes for a moment. New changes would make its log longer than that member's log, and it would then
+    /// refuse to vote for the member.
     pub fn give_way(&self, last: Option<LogId<u64>>) -> bool {
         let now = self.raft.metrics().borrow().clone();
         let is_idle = !self.queue.has(|_| true) && now.last_applied == self.store.last_log_id();
@@ -317,8 +318,8 @@ impl Run {
     }
 
     /// On a slow disk, briefly delays a change of voters while a shard's election is in progress. A dead
-    /// master is often a voter. Replacing it as a voter takes five Raft entries, and the shard's clients
-    /// would have to wait for them.
+    /// master is often also a voter. Replacing it as a voter takes five Raft entries, and the shard's clients
+    /// would have to wait until these are committed.
     async fn let_elections_go_first(&self) {
         let disk = self.store.disk();
         let until_ms = platform::now_ms() + ELECTION_SYNCS * disk.sync_ms();

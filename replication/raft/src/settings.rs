@@ -8,7 +8,8 @@ use super::disk_time::DiskTime;
 use super::error::GroupError;
 use crate::messages::SNAPSHOT_CHUNK_BYTES;
 
-/// Time limit for a vote, and for a chunk of a snapshot, ms. It is long, because neither is sent again.
+/// Time limit in ms for a vote request, and for sending a chunk of a snapshot. The limit is high, because
+/// neither request is retried.
 pub const LONG_REQUEST_MS: u64 = 20_000;
 /// On a slow disk the leader gives Raft this many changes at a time: the leader syncs one change while the
 /// other members sync the previous one.
@@ -46,7 +47,7 @@ impl Settings {
         (self.node_timeout_ms / 12).clamp(50, 500)
     }
 
-    /// A leader that hears from no majority gives up the lead after this time, ms. It is also the time limit
+    /// A leader that hears from no majority steps down after this time, in ms. This is also the time limit
     /// for small requests.
     pub fn lease_ms(&self) -> u64 {
         (self.node_timeout_ms / 5).clamp(200, 2500)
@@ -66,9 +67,9 @@ impl Settings {
         (self.node_timeout_ms / 50).clamp(10, 150)
     }
 
-    /// How long after a leader's last message Raft's members refuse to vote for another one, ms: a little
-    /// more than a heartbeat, the shortest time that openraft accepts. [`Self::timeout_ms`] decides how long
-    /// members really wait for a silent leader.
+    /// How long, in ms, Raft's members refuse to vote for another candidate after a leader's last message.
+    /// This is a little more than the heartbeat interval, which is the shortest time that openraft accepts.
+    /// [`Self::timeout_ms`] decides how long members really wait for a silent leader.
     pub fn raft_lease_ms(&self) -> u64 {
         self.heartbeat_ms() + RAFT_LEASE_MORE_MS
     }
@@ -84,7 +85,7 @@ impl Settings {
         2 * self.sync_pause_ms()
     }
 
-    /// What a slow disk adds to the time for which a leader may be silent, ms.
+    /// The extra time, in ms, for which a leader may be silent if the disk is slow.
     pub fn slow_silence_ms(disk: &DiskTime) -> u64 {
         SILENT_SYNCS * disk.sync_ms()
     }

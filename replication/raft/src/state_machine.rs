@@ -56,8 +56,9 @@ impl StateMachine {
     }
 }
 
-/// Normally returns `change` unmodified. Under the sabotage [`Switch::ShardConfigsNotCompared`], puts the
-/// current shard configs into a `MoveSlots`, so that a stale request looks like a new one.
+/// Normally returns `change` unmodified. Tests can enable a deliberate bug,
+/// [`Switch::ShardConfigsNotCompared`]. This function then puts the current shard configs into a `MoveSlots`,
+/// so that a stale request looks like a new one.
 fn with_present_shard_configs(change: Change, registry: &Registry) -> Change {
     match change {
         Change::Stamped { leader, clock_ms, change } => {

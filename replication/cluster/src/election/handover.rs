@@ -13,12 +13,15 @@ use crate::registry::shard_config::{Pending, ShardConfig};
 
 /// After this time the replica gives up a handover (Redis's CLUSTER_MF_TIMEOUT).
 pub const HANDOVER_MS_MAX: u64 = 5000;
-/// A forced failover is tried for this long. A metadata group that lost its leader has a new one by then.
+/// A forced failover is retried for this long. That is enough time for the metadata group to elect a new
+/// leader if it has lost its leader.
 const FORCED_FAILOVER_MS_MAX: u64 = 10_000;
-/// How much longer the master waits for the replica's own abort before it aborts itself.
+/// If the replica has not aborted a handover that has timed out, the master waits this much longer, and then
+/// aborts the handover itself.
 const MASTER_GRACE_MS: u64 = 1000;
 
-/// The master repeats the end of its log after this time, because the message may get lost.
+/// The master sends the replica the end position of its log again after this time, because the message may
+/// get lost.
 const REPEAT_READY_MS: u64 = 100;
 
 /// The replica's side of a handover.
@@ -29,8 +32,8 @@ pub struct ReplicaSide {
     /// When this node last abandoned a handover. If its request for the handover is committed after this
     /// time, the node aborts the handover.
     abandoned_ms: Option<u64>,
-    /// This node has seen its handover in the shard config. If the handover disappears from there, it was
-    /// aborted.
+    /// This node has seen its handover in the shard config. If the handover then disappears from the shard
+    /// config, it was aborted.
     has_begun: bool,
     ready: Option<(Epoch, LogPoint)>,
 }
@@ -58,9 +61,10 @@ pub fn may_fail_over(registry: &Registry, me: NodeId) -> Result<(ShardId, &Shard
 }
 
 /// The change that begins a handover from the master `me`. The successor is a replica whose report in
-/// `positions` says that it can write and has all data. Members of the in-sync set come first, because they
-/// catch up soonest; among those one that does not stall, and then the one that has applied most. A replica
-/// outside the set is safe too, because it is promoted only after it has caught up.
+/// `positions` says that it can write and has all data. Members of the in-sync set are preferred, because
+/// they catch up soonest. The next preference is a replica that does not stall, and then the replica that has
+/// applied the most of the log. A replica outside the set is safe too, because it is promoted only after it
+/// has caught up.
 pub fn handover_to_best_replica(
     registry: &Registry,
     me: NodeId,
@@ -172,7 +176,8 @@ impl ReplicaSide {
                 ReplicaStep::Propose(Change::Promote { shard, expected, master: me })
             }
             (Some(_), true) => ReplicaStep::Wait,
-            // This also aborts a handover that was committed too late.
+            // Abort the handover. This includes a handover whose request was committed after this node had
+            // given up.
             (Some(_), false) => ReplicaStep::Propose(Change::AbortHandover { shard, expected }),
             (None, true) if shard_config.pending.is_none() => {
                 ReplicaStep::Propose(Change::BeginHandover { shard, expected, to: me })
@@ -196,8 +201,8 @@ impl ReplicaSide {
     }
 }
 
-/// A forced failover that this node asked for. It is proposed again until the shard config has it, because
-/// proposals get lost while the metadata group has no leader.
+/// A forced failover that this node has requested. The failover is proposed repeatedly until it appears in
+/// the shard config, because proposals get lost while the metadata group has no leader.
 #[derive(Clone, Debug, Default)]
 pub struct ForcedFailover {
     asked: Option<Forced>,
@@ -321,8 +326,8 @@ impl MasterSide {
                     None => MasterStep::Wait,
                 }
             }
-            // An election replaced the handover. Writes stay held, because this master must not acknowledge
-            // any during the election.
+            // An election has replaced the handover. Writes stay paused, because this master must not
+            // acknowledge any write during the election.
             (Some(_), Some(Pending::Election { .. }), _) => MasterStep::Wait,
             (Some(held), _, _) => {
                 self.held = None;

@@ -39,7 +39,8 @@ fn until_ms(detector: &Detector<'_>, table: &NodeTable) -> u64 {
     if !registry.nodes.contains_key(&detector.me) || registry.voters.is_empty() {
         return 0;
     }
-    // A voter grants itself a lease while it knows of no election. Once it knows of one, it stops serving.
+    // If this node is a voter, it grants itself a lease as long as it knows of no election in its shard. Once
+    // it knows of an election, it stops serving.
     let grant_of = |voter: &NodeId| {
         if *voter == detector.me {
             Some(detector.now_ms)
@@ -53,15 +54,15 @@ fn until_ms(detector: &Detector<'_>, table: &NodeTable) -> u64 {
     decisive.map_or(0, |sent_ms| sent_ms + detector.lease_ms())
 }
 
-/// Whether a voter with `registry` grants a lease to the sender of the header `asking`. It grants none to a
-/// master that is being replaced, nor to one that was replaced and does not know it yet. It also grants none
-/// to a replica that knows less about its shard than the voter: such a replica may next learn that it was
-/// made master, and only later that it has been replaced since.
+/// Whether a voter with `registry` grants a lease to the sender of the header `asking`. The voter grants no
+/// lease to a master that is being replaced, or that was replaced and does not know it yet. The voter also
+/// grants no lease to a replica that knows less about its shard than the voter does. Such a replica might
+/// first learn that it was made master, and only later that it has been replaced since.
 pub fn may_grant(registry: &Registry, asking: &Header) -> bool {
     let Some((_, shard_config)) = registry.shard_of(asking.sender) else { return false };
     let is_master = shard_config.master == asking.sender;
     if asking.registry_version < registry.voters_version {
-        // The sender does not know the newest voters, so it might build its majority from replaced ones.
+        // The sender does not know the newest voters, so it might count former voters towards its majority.
         return false;
     }
     if is_master && matches!(shard_config.pending, Some(Pending::Election { .. })) {
@@ -92,8 +93,8 @@ impl WithheldLeases {
         }
     }
 
-    /// The time from which no master of an epoch below `epoch` can hold the shard's lease; `None` while too
-    /// few voters withhold it.
+    /// The time from which no master of an epoch below `epoch` can hold the shard's lease. Returns `None`
+    /// while too few voters have reported that they no longer grant that lease.
     pub fn expires_at_ms(&self, detector: &Detector<'_>, shard: ShardId, epoch: Epoch) -> Option<u64> {
         let (_, withholding) = self.by_shard.get(&shard).filter(|(of, _)| *of == epoch)?;
         let expires_at_ms = |voters: &BTreeSet<NodeId>| {
@@ -120,11 +121,13 @@ impl WithheldLeases {
     }
 }
 
-/// Ends a change of voters in two steps. First, a majority of the former voters, or all members, must know
-/// the new voters. Then a master that does not know them gets no lease from the former voters. The registry
-/// records this (`ConfirmVoters`), so that it stays known when those members fail. Second, every lease that
-/// the former voters granted must expire (`RetireFormerVoters`), because a master keeps using such a lease
-/// after it learns of the change.
+/// Completes a change of voters in two steps.
+///
+/// 1. A majority of the former voters, or all members, must know the new voters. From then on, a master that
+///    does not know the new voters gets no lease from the former voters. The registry records this step
+///    (`ConfirmVoters`), so that it stays known even if those members fail.
+/// 2. Every lease that the former voters granted must expire (`RetireFormerVoters`), because a master keeps
+///    using such a lease after it learns of the change.
 #[derive(Clone, Debug, Default)]
 pub struct VoterChange {
     /// The confirmed `voters_version`, and since when this node has known of the confirmation.
@@ -184,8 +187,8 @@ impl Lease {
         until_ms(detector, table).max(self.carried_until_ms)
     }
 
-    /// Keeps the lease from the former voters when the voters change. `detector` must have the registry from
-    /// before the change, and no new voter may have been asked yet.
+    /// Keeps the lease that the former voters have granted when the voters change. `detector` must contain
+    /// the registry from before the change. Call this before asking any new voter for a lease.
     pub fn carry(&mut self, detector: &Detector<'_>, table: &NodeTable) {
         self.carried_until_ms = self.until_ms(detector, table);
     }
@@ -264,7 +267,8 @@ impl Lease {
         let may_pass = matches!(down, DownReason::Minority | DownReason::CatchingUp | DownReason::NoLease)
             && !is_being_replaced
             && detector.may_have_majority(table);
-        // The extra quarter is for the pings and pongs after a pause of almost the node timeout.
+        // A quarter of the node timeout is added, so that there is time to exchange pings and pongs after a
+        // pause that has lasted almost the whole node timeout.
         let is_recent = |served_ms: &u64| now_ms - served_ms <= timeout_ms + timeout_ms / 4;
         self.served_ms = self.served_ms.filter(|served_ms| may_pass && is_recent(served_ms));
         self.served_ms.is_some()

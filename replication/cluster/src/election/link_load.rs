@@ -11,7 +11,8 @@ use holdfast_ids::Lsn;
 use crate::in_sync::evidence::CommitDelays;
 use crate::in_sync::pauses::{Pauses, WINDOW_MS};
 
-/// Less traffic than this never counts as filling a link. It is about twice the rate that an echo needs.
+/// Less traffic than this never counts as saturating a link. It is about twice the rate that an echo (a test
+/// of the link) needs in order to pass.
 const BYTES_PER_SECOND_MIN: u64 = 400 << 10;
 /// The present traffic is an average over about this time.
 const PRESENT_MS: u64 = 3000;
@@ -23,8 +24,8 @@ const WRITE_COUNTS_MS: u64 = 5000;
 /// A link stays full for this long after the traffic has ended, because sockets still hold data.
 const DRAINS_MS: u64 = 3000;
 
-/// A link is congested if packets wait this much longer than usual. A write crosses the link twice: as log,
-/// and as its reply.
+/// A link counts as congested if packets wait this much longer than usual. A write is delayed twice by such a
+/// link: when its log record is sent to the replicas, and when its reply is sent to the client.
 const CONGESTED_MS: u64 = 150;
 
 /// The recent traffic of this node's replies and full copies.
@@ -36,7 +37,7 @@ pub struct LinkLoad {
     log_end: Lsn,
     log_grew_ms: u64,
     heavy_until_ms: u64,
-    /// Until this time, the waits that this node's traffic has caused are still remembered.
+    /// Until this time, this node counts as having recently saturated its link with its own traffic.
     filled_until_ms: u64,
     /// The periods during which this node's own traffic has delayed its pings, and therefore also its writes.
     congestion: Pauses,
@@ -76,12 +77,14 @@ impl LinkLoad {
         self.congestion.total_ms(now_ms)
     }
 
-    /// Whether this node's traffic has delayed its pings lately, whether it has writes or not.
+    /// Whether this node's own traffic has recently delayed its pings. The result does not depend on whether
+    /// clients are writing.
     pub fn has_filled_link(&self, now_ms: u64) -> bool {
         now_ms < self.filled_until_ms
     }
 
-    /// Whether the traffic is so much higher than usual that it explains late echoes.
+    /// Whether this node's traffic is so much higher than usual that it explains why echoes (tests of the
+    /// link) are late.
     pub fn is_heavy(&self, now_ms: u64) -> bool {
         now_ms < self.heavy_until_ms
     }

@@ -17,8 +17,9 @@ pub enum Doubt {
     Untrusted,
 }
 
-/// Whether the node with this log has just won an election for the shard config's epoch. An election fences
-/// the members at the epoch that its winner gets, and the winner's log has not begun that epoch yet.
+/// Whether the node with this log has just won an election for the shard config's epoch. An election raises
+/// each member's fence (the oldest epoch that the member accepts) to the winner's epoch. So a node that has
+/// just won has its fence at that epoch, but its log has no record of that epoch yet.
 pub fn is_elected(shard_config: &ShardConfig, log: &LogReport) -> bool {
     log.fence == shard_config.epoch && log.written.epoch < shard_config.epoch
 }
@@ -35,8 +36,9 @@ pub fn may_begin_epoch(shard: ShardId, shard_config: &ShardConfig, log: &LogRepo
     if log.damaged && log.shard == shard && !(is_elected && log.outdated) {
         return Err(Doubt::Damaged);
     }
-    // An untrusted master with replicas needs an election even if it is the only in-sync member. It wins at
-    // once, unless the metadata leader knows that its directory is outdated.
+    // A master whose log may have lost its end (`trusted` is false) needs an election if it has replicas,
+    // even if it is the only in-sync member. It wins that election at once, unless the metadata leader knows
+    // that its directory is outdated.
     if log.trusted || is_elected || shard_config.replicas.is_empty() { Ok(()) } else { Err(Doubt::Untrusted) }
 }
 

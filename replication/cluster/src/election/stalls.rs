@@ -4,16 +4,17 @@
 
 use crate::in_sync::pauses::{FREQUENT_MS, MOSTLY_MS, Pauses, WINDOW_MS};
 
-/// A handover is proposed for this long.
+/// A master keeps proposing a handover for at most this long.
 const PROPOSE_MS: u64 = 10_000;
 /// The time between two attempts to hand over. It is long because a failed attempt pauses writes for seconds.
 const RETRY_MS: u64 = 30_000;
 /// A node hands over at most once in this time, in case the cause of the stalls moves to whichever node is
 /// master.
 const REST_MS: u64 = 300_000;
-/// If the recent pauses add up to more than this, the master hands over: at once if the disk caused them, and
-/// otherwise if they persist. Two pauses alone never reach this limit. The limit is clearly higher than the
-/// one for a successor, so that a shard does not move between machines that are about equally slow.
+/// If the recent pauses add up to more than this, the master hands over to a replica. It does so at once if
+/// the disk caused the pauses, and otherwise only if they persist. Two pauses alone never reach this limit.
+/// The limit is clearly higher than the one at which a replica counts as a poor successor (`FREQUENT_MS`), so
+/// that the master role does not move between machines that are about equally slow.
 const SICK_MS: u64 = FREQUENT_MS * 3 / 2;
 
 /// The recent pauses of this node.
@@ -22,15 +23,15 @@ pub struct Stalls {
     /// The pauses of the process and of the disk.
     all: Pauses,
     of_disk: Pauses,
-    /// Since when the pauses have been frequent without a break.
+    /// Since when the pauses have continuously counted as frequent.
     frequent_since_ms: Option<u64>,
 }
 
 impl Stalls {
-    /// Notes a tick that came `gap_ms` after the previous one, and was due after `period_ms`. A pause up to
-    /// `tolerated_ms` does not count.
+    /// Notes a tick that came `gap_ms` after the previous tick, and was due after `period_ms`. A pause of at
+    /// most `tolerated_ms` does not count.
     pub fn on_tick(&mut self, now_ms: u64, gap_ms: u64, period_ms: u64, tolerated_ms: u64) {
-        // On average a pause begins in the middle of a period.
+        // The exact start of the pause is unknown. On average, a pause begins halfway between two ticks.
         let pause_ms = gap_ms.saturating_sub(period_ms / 2);
         if pause_ms > period_ms.max(tolerated_ms) {
             self.all.note(now_ms, pause_ms);
@@ -93,7 +94,7 @@ enum Stage {
 pub enum Retreat {
     /// The node stays master, or waits for a handover or an election that is in progress.
     Wait,
-    /// It proposes a handover.
+    /// The node proposes a handover to a replica.
     HandOver,
     /// The handover has failed. The master may propose an election instead, which needs no further action
     /// from this node.

@@ -16,8 +16,8 @@ use crate::registry::obstacle::Obstacle;
 pub struct LogReport {
     /// The shard whose log this is. Positions are ignored when the registry has the node in another shard.
     pub shard: ShardId,
-    /// The node refuses frames of epochs below this one. So the fence tells whether positions were reported
-    /// before or after an election began.
+    /// The node rejects log records from masters of epochs below this one. An election raises this value, so
+    /// it shows whether the positions were reported before or after an election began.
     pub fence: Epoch,
     /// The log's end as handed to the kernel, and the epoch of its last record.
     pub written: LogPoint,
@@ -25,17 +25,18 @@ pub struct LogReport {
     pub durable_lsn: Lsn,
     /// The end of what has been applied, which is what readers see.
     pub applied_lsn: Lsn,
-    /// The log and the slot snapshots together hold the shard's whole data: no full copy is half done. A node
-    /// without the whole data is never promoted.
+    /// The log and the slot snapshots together hold all of the shard's data. This is false during an
+    /// unfinished full copy. A node without all of the data is never promoted.
     pub whole: bool,
-    /// `whole` is false only because the directory is an older copy. So `written` still shows how new the
-    /// data are.
+    /// `whole` is false only because the node's directory is an outdated copy. In that case `written` still
+    /// shows how recent the node's data are.
     pub outdated: bool,
     /// The node's slot snapshots are damaged or outdated, and their data is not in memory. Only the node
     /// itself knows this, because messages do not carry this field.
     pub damaged: bool,
-    /// The log is sure to have everything that this node ever acknowledged: it lost no tail in a restart, and
-    /// was not thrown away to be copied anew. Otherwise it may lack acknowledged writes.
+    /// The log is sure to contain everything that this node ever acknowledged, because it has not lost its
+    /// end in a restart and was not discarded for a new full copy. If this is false, the log may lack
+    /// acknowledged writes.
     pub trusted: bool,
     /// On a replica: how long its log stream from the master has been down. 0 while it is up, and on a
     /// master. `u64::MAX` until a new replica has caught up for the first time, so that it is too stale for
@@ -50,8 +51,8 @@ pub struct LogReport {
     /// The node would be a poor master, because its process or its disk has often stalled recently, or its
     /// network link has delayed writes.
     pub stalls: bool,
-    /// The node's replies or full copies have lately filled its machine's link, which delays all nodes on
-    /// that machine. The core fills this in.
+    /// The node's replies or full copies have recently saturated its machine's network link, which delays all
+    /// nodes on that machine. The cluster core sets this field, not the driver.
     pub fills_link: bool,
     /// The node's disk is full, has failed or hangs. This is one of several reasons for `can_write` to be
     /// false.
@@ -59,7 +60,7 @@ pub struct LogReport {
 }
 
 impl LogReport {
-    /// Whether `holdfast salvage` has begun the log, and it has no record yet.
+    /// Whether this is a new log that `holdfast salvage` has created, and that contains no record yet.
     pub fn is_salvaged(&self) -> bool {
         self.written == LogPoint::default() && self.durable_lsn > Lsn::ZERO
     }
@@ -83,8 +84,8 @@ impl LogReport {
         self.whole.then_some(SyncedLog { shard: self.shard, end })
     }
 
-    /// Whether this log lacks records that were once synced. A power cut cannot lose those, so the directory
-    /// is outdated.
+    /// Whether this log lacks records that were once synced to disk. A power cut cannot lose synced records,
+    /// so in that case the node's directory is an outdated copy.
     pub fn lacks(&self, synced: SyncedLog) -> bool {
         self.shard == synced.shard
             && self.written.epoch <= synced.end.epoch
@@ -111,7 +112,7 @@ pub struct NodeLocation {
     pub bus_port: u16,
 }
 
-/// The part that all messages have: the sender and what it knows.
+/// The part that all messages have in common, which describes the sender and its view of the cluster.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Header {
     /// The sender's cluster. Messages of another cluster are dropped, except those about joining.
@@ -130,20 +131,20 @@ pub struct Header {
     pub is_master: bool,
     /// The sender can vote in the metadata group: its Raft runs, and it is not about to stop.
     pub can_vote: bool,
-    /// Where the sender's log stands; `None` while the sender does not know it yet.
+    /// The positions of the sender's log, or `None` while the sender does not know them yet.
     pub positions: Option<LogReport>,
     /// On a ping: a token that the answer carries back. Only the ping's sender can interpret it.
     pub ping_token: u64,
-    /// On a pong: the token of the answered ping, when the sender grants the receiver a lease. The lease
-    /// counts from when that ping was sent ([`crate::election::lease`]).
+    /// On a pong: the token of the answered ping, if the sender grants the receiver a lease. The lease begins
+    /// at the time when that ping was sent ([`crate::election::lease`]).
     pub grants: Option<u64>,
-    /// On a pong: the durable position that the receiver reported before its restart, if its log is now
-    /// shorter than that.
+    /// On a pong: the durable log position that the receiver reported before its restart. This is set only if
+    /// the receiver's log is now shorter than that position.
     pub remembers: Option<LogPoint>,
     /// Version of the ACL users on the sender ([`crate::registry::stored_users`]).
     pub users_version: u64,
-    /// On a pong: the token of the answered ping, when the sender is a voter and knows no newer users than
-    /// the receiver ([`crate::machine::users_lease`]).
+    /// On a pong: the token of the answered ping, if the sender is a voter and confirms that the receiver's
+    /// ACL users are at least as new as its own ([`crate::machine::users_lease`]).
     pub confirms_users: Option<u64>,
     /// On a pong: the sender's clocks. Version 1.0 sends none.
     pub clocks: Option<PongClocks>,
@@ -174,28 +175,28 @@ pub struct NodeReport {
 /// What a node says about itself when it wants to form one cluster with another node (CLUSTER MEET).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JoinRequest {
-    /// The sender's record; its shard is the one that the sender founded.
+    /// The sender's node record. The shard in the record is the one that the sender has founded.
     pub node: NodeRecord,
-    /// Its shard's epoch.
+    /// The epoch of the sender's shard.
     pub epoch: Epoch,
-    /// Its slots.
+    /// The slots that are assigned to the sender.
     pub claims: Vec<SlotRange>,
     /// The sender is its cluster's only node and holds no keys, so it can give up its cluster and join
     /// another one.
     pub may_join: bool,
-    /// Identifies this meeting. The answer carries it back.
+    /// Identifies this CLUSTER MEET. The answer contains the same token.
     pub token: u64,
     /// The join is automatic and was not requested by an operator: the sender has `cluster-auto-join`, and
-    /// was told that the cluster has a vacancy.
+    /// was told that the cluster has a place for it.
     pub is_automatic: bool,
 }
 
 /// What an empty node with `cluster-auto-join` says about itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Enquiry {
-    /// Its address.
+    /// The address of the enquiring node.
     pub address: NodeAddress,
-    /// Its [`crate::Settings::is_open`].
+    /// Whether clients of the enquiring node need no password ([`crate::Settings::is_open`]).
     pub is_open: bool,
     /// For how long the enquiring node has been running.
     pub ran_ms: u64,
@@ -204,13 +205,14 @@ pub struct Enquiry {
 /// Why a Meet is refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MeetRefusal {
-    /// Both nodes have other members, or keys.
+    /// Neither node can leave its cluster, because each of them holds keys or has other members in its
+    /// cluster.
     TwoClusters,
     /// A living member has the id of the node that asked.
     IdTaken,
     /// The refusing node has this `replica-set`, and the other node's differs.
     OtherReplicaSet(Option<String>),
-    /// The vacancy for an automatic join is gone.
+    /// The node asked to join automatically, but the cluster no longer has a place for it, for this reason.
     NoVacancy(Obstacle),
 }
 
@@ -243,7 +245,7 @@ pub enum Body {
         /// The reason.
         why: MeetRefusal,
     },
-    /// The master holds writes for the handover at this epoch, and its log ends at `end`.
+    /// The master has paused writes for the handover at this epoch, and its log ends at `end`.
     HandoverReady {
         /// The shard.
         shard: ShardId,
@@ -281,7 +283,7 @@ pub enum Body {
 /// A message between two nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
-    /// The sender and what it knows.
+    /// Describes the sender and its view of the cluster.
     pub header: Header,
     /// The content.
     pub body: Body,
@@ -319,7 +321,8 @@ impl MessageKind {
             Self::Meet => "meet",
             Self::Fail => "fail",
             Self::Handover => "mfstart",
-            // Redis's most similar message: a voter agrees that a master may be replaced.
+            // Use the name of Redis's most similar message, in which a voter agrees that a master may be
+            // replaced.
             Self::Lease => "auth-ack",
             Self::Addresses => "update",
         }

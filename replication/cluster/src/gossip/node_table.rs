@@ -62,12 +62,13 @@ pub struct Peer {
     pub connected: bool,
     /// The header of the member's last message, or `None` before its first message.
     pub header: Option<Header>,
-    /// The highest fence that the member's current process has reported for its current shard. The last
-    /// header may contain a lower fence, because a header that a voter forwards can overtake the member's own
-    /// messages.
+    /// The highest fence (the oldest epoch that the member accepts records from) that the member's current
+    /// process has reported for its current shard. The last header may contain a lower fence, because a
+    /// header that a voter forwards can overtake the member's own messages.
     pub fence: Option<(ShardId, Epoch)>,
-    /// The end of the member's log before its restart; cleared when the log reaches that point again. If set,
-    /// the member's directory is outdated, or it lost the log's tail in a power cut.
+    /// The end of the member's log before its restart, if the log is now shorter. This is cleared when the
+    /// log reaches that point again. If it is set, the member's directory is outdated, or the member has lost
+    /// the end of its log in a power cut.
     pub lacks: Option<(ShardId, LogPoint)>,
     /// Like `lacks`, but for the durable end of the log. A power cut cannot lose synced records, so if this
     /// is set, the directory is outdated.
@@ -149,9 +150,9 @@ impl Peer {
     }
 
     /// Whether the member may be a voter of the metadata group. A non-voter qualifies if it answers this
-    /// node, or if other nodes hear it: then only the link between the two may be cut, and the nodes beyond
-    /// that cut need a voter. A voter keeps its vote until it reports that it cannot vote, a majority agrees
-    /// that its process has ended, or `is_lost` holds.
+    /// node, or if other nodes hear it. In the second case, only the link between this node and the member
+    /// may be cut, and the nodes on the other side of that cut need a voter. A voter keeps its vote until it
+    /// reports that it cannot vote, a majority agrees that its process has ended, or `is_lost` is true.
     pub fn can_vote(&self, now_ms: u64, timeout_ms: u64) -> bool {
         let says_so = self.header.as_ref().is_none_or(|header| header.can_vote);
         let has_ended = self.failed_ms.is_some() && self.refused_ms.is_some();
@@ -295,8 +296,8 @@ impl NodeTable {
         peer.take_header(header);
     }
 
-    /// Records a header that a voter has passed on. This does not show that this node and the header's sender
-    /// can reach each other.
+    /// Records a member's header that a voter has forwarded. A forwarded header does not show that this node
+    /// and that member can reach each other.
     pub fn record_passed_on(&mut self, header: &Header, now_ms: u64) {
         let Some(peer) = self.get_mut(header.sender) else { return };
         peer.passed_on_ms = Some(now_ms);

@@ -69,9 +69,10 @@ pub enum DownReason {
     /// No majority of the voters has answered within the node timeout.
     Minority,
     /// After a start or a time in a minority, this node's registry is not yet as new as that of the voters.
-    /// Or it has just started, and does not know the cluster's time yet.
+    /// This reason is also used while a node that has just started does not know the cluster's time yet.
     CatchingUp,
-    /// The voters grant this node no lease: it is being replaced, or was replaced and does not know it yet.
+    /// The voters grant this master no lease, because it is being replaced, or was replaced and does not know
+    /// it yet.
     NoLease,
     /// This process was started on a copy of a node's directory, and the original node is running elsewhere.
     Copy,
@@ -114,7 +115,7 @@ impl DownReason {
 pub struct NodeView {
     /// What the registry knows about the node.
     pub record: NodeRecord,
-    /// It is this node.
+    /// The entry describes the local node.
     pub myself: bool,
     /// The node's master, or `None` if the node is a master itself.
     pub replica_of: Option<NodeId>,
@@ -167,7 +168,7 @@ pub struct ShardRoute {
 pub enum Owner<'a> {
     /// This node, as the master of the shard.
     Me(&'a ShardRoute),
-    /// This node's shard; this node is a replica in it.
+    /// This node's shard owns the slot, and this node is a replica in that shard.
     MyMaster(&'a ShardRoute),
     /// Another shard.
     Other(&'a ShardRoute),
@@ -182,13 +183,13 @@ pub struct Routes {
     pub me: NodeId,
     /// Why this node refuses requests; `None` means `cluster_state:ok`.
     pub down: Option<DownReason>,
-    /// Why this node delays requests instead of serving them. It delays them until the voters answer, or
+    /// Why this node delays requests instead of serving them. The requests wait until the voters answer, or
     /// until `down` is set.
     pub held_for: Option<DownReason>,
     /// The shards.
     pub shards: Vec<ShardRoute>,
-    /// A handover to this node is under way. The old master may already know that it is done, and may have
-    /// redirected clients to this node.
+    /// A handover to this node is under way. The old master may already know that the handover is complete,
+    /// and may have redirected clients to this node.
     pub taking_over: bool,
     /// Index in `shards` of the shard whose slots this node serves now, as its master.
     served: Option<u16>,
@@ -246,7 +247,7 @@ impl Routes {
         Self { held_for: Some(why), served: None, ..self }
     }
 
-    /// Why this node serves nothing, whether it refuses requests or holds them. Health checks ask this.
+    /// Why this node serves no requests, whether it rejects them or delays them. Health checks use this.
     pub fn why_not_serving(&self) -> Option<DownReason> {
         self.down.or(self.held_for)
     }
@@ -269,7 +270,7 @@ impl Routes {
     }
 }
 
-/// The stats of CLUSTER INFO that the registry does not have.
+/// The statistics for CLUSTER INFO that are not stored in the registry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ClusterStats {
     /// Slots with an owner.
@@ -311,7 +312,7 @@ pub struct View {
 }
 
 impl View {
-    /// A member of this shard that has its data and has not failed, the master first.
+    /// A member of this shard that holds the shard's data and has not failed. The master is preferred.
     pub fn living_holder(&self, shard: ShardId) -> Option<&NodeView> {
         let has_data = |node: &&NodeView| {
             node.liveness.health != Health::Failed && node.liveness.positions.is_none_or(|at| at.whole)

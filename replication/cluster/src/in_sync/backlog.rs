@@ -17,7 +17,8 @@ const INITIAL_LIMIT_BYTES: u64 = 1 << 20;
 const GROWTH_MAX: u64 = 4;
 /// A measurement is discarded after this time, because the link may have become slower since.
 const VALID_MS: u64 = 10_000;
-/// The time that a backlog may add to a write, beyond the round trip and the sync that every write needs.
+/// The time by which a backlog of uncommitted log may delay a write, in addition to the round trip and the
+/// sync that every write needs.
 pub const QUEUE_MS: u64 = 100;
 
 /// A backlog whose commit is being timed.

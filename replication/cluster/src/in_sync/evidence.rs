@@ -17,7 +17,8 @@ const SLOW_MS: u64 = 250;
 /// A backlog up to this size does not extend the time that a replica has to acknowledge it. Back-pressure
 /// reduces the backlog to less than this when acknowledgements are slow.
 const SMALL_BACKLOG_BYTES: u64 = 4 * LIMIT_BYTES_MIN;
-/// A larger backlog gives a replica as much extra time as a link of 1 MB/s needs for it.
+/// A larger backlog gives a replica extra time to acknowledge: as much as a link of 1 MB/s needs to transfer
+/// the backlog.
 const SLOWEST_BYTES_PER_MS: u64 = 1000;
 
 /// How long a healthy replica may take to acknowledge `owed_bytes`. `tolerated_ms` is `slow-replica-wait`.
@@ -26,30 +27,30 @@ pub fn slow_after_ms(usual_round_trip_ms: u64, owed_bytes: u64, tolerated_ms: u6
     SLOW_MS.max(tolerated_ms).saturating_add(2 * usual_round_trip_ms + for_backlog_ms)
 }
 
-/// How one replica of the in-sync set has held up its master's writes.
+/// How one replica of the in-sync set has delayed its master's writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplicaDelay {
     /// The replica.
     pub node: NodeId,
-    /// For how long the replica has owed an acknowledgement without making any progress. This is 0 until the
-    /// delay is long enough to count as slow.
+    /// For how long the master has waited for the replica's acknowledgement while the replica made no
+    /// progress. This is 0 until the delay is long enough to count as slow.
     pub stalled_ms: u64,
     /// The total time of the replica's slow acknowledgements within [`super::pauses::WINDOW_MS`].
     pub waited_ms: u64,
     /// Like `waited_ms`, but including the acknowledgements that were slow only because of a large backlog.
     /// Those are not the replica's fault, but writes have waited for them.
     pub waited_with_backlog_ms: u64,
-    /// Its present connection was fast at first, and now makes no progress for longer than its backlog
-    /// explains. A new connection may help.
+    /// The replica's current connection was fast at first, but has now made no progress for longer than the
+    /// size of the backlog explains. A new connection may help.
     pub has_connection_degraded: bool,
     /// How much of the master's log the replica has yet to write.
     pub owed_bytes: u64,
 }
 
-/// What has held up this node's writes and acknowledgements.
+/// What has delayed this node's writes and acknowledgements.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct CommitDelays {
-    /// The time of slow disk operations that have ended since the last report.
+    /// The total duration of the slow disk operations that have ended since the last report.
     pub disk_pause_ms: u64,
     /// How much this node has sent to other machines in the last second: replies, full copies, and the data
     /// of migrating slots.
@@ -83,13 +84,15 @@ pub enum Blame {
     /// The fault may be the master's own, so the master must not continue without a replica.
     #[default]
     Unproven,
-    /// The fault is on the replica's side. The replica may be dropped when its time has run out.
+    /// The fault is on the replica's side. The replica may be dropped from the in-sync set when it has been
+    /// late for longer than its time limit.
     Proven,
     /// The fault is on the replica's side, and has delayed writes repeatedly. The replica is dropped at once,
     /// and stays out of the in-sync set until it is healthy.
     Chronic,
-    /// The replica has lost its disk, and an empty node waits to take its place. It is dropped even if
-    /// `min-replicas-to-write` needs it, because only then can it be replaced.
+    /// The replica has lost its disk, and an empty node is waiting to replace it. The replica is dropped from
+    /// the in-sync set even if `min-replicas-to-write` needs it, because it cannot be replaced while it is in
+    /// the set.
     DiskLost,
 }
 

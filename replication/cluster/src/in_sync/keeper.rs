@@ -9,7 +9,8 @@ use holdfast_ids::{CommitLimit, Lsn, NodeId};
 
 use crate::in_sync::{Ack, LagLimits, OutOfSyncReason, ReplicaState, SetChange, WriteAck, next_set};
 
-/// What the commit rule depends on, besides the set and the members' acknowledgements.
+/// The values that decide how far the log counts as committed, besides the in-sync set and the members'
+/// acknowledgements.
 #[derive(Clone, Copy, Debug)]
 pub struct CommitTerms {
     /// The master.
@@ -34,7 +35,8 @@ pub struct InSyncChange {
     pub write_ack: Option<WriteAck>,
     /// The in-sync set as this node knows it.
     pub from: BTreeSet<NodeId>,
-    /// The wanted set. It is the same as `from` if the change only makes older proposals void.
+    /// The wanted in-sync set. It is the same as `from` if the change only serves to invalidate older
+    /// proposals.
     pub to: BTreeSet<NodeId>,
     /// The generation of the shard config as this node knows it.
     pub generation: u64,
@@ -56,7 +58,8 @@ pub struct InSyncKeeper {
     pub may_be_alone: bool,
     /// The shard config's `write_ack`, as this node last saw it.
     pub write_ack: WriteAck,
-    /// This node has proposed `write-ack local` for the shard config. That may have taken effect already.
+    /// This node has proposed `write-ack local` for the shard config. The proposal may have taken effect
+    /// already.
     pub may_be_local: bool,
     /// The end of all writes acknowledged to clients, by this master or an earlier one.
     pub acknowledged_lsn: Lsn,
@@ -87,8 +90,8 @@ impl InSyncKeeper {
         self.generation = generation;
     }
 
-    /// Whether elections are sure to promote only members of the set. If not, a failover could lose writes,
-    /// so a master with `write-ack in-sync` acknowledges nothing.
+    /// Whether elections are sure to promote only members of the in-sync set. If not, a failover could lose
+    /// writes, so a master with `write-ack in-sync` acknowledges no writes.
     pub fn binds_elections(&self) -> bool {
         self.write_ack == WriteAck::InSync && !self.may_be_local
     }
@@ -98,9 +101,9 @@ impl InSyncKeeper {
         self.in_sync.contains(&node) || self.joining.contains(&node)
     }
 
-    /// Whether the master is the only member of the set, or may be at any moment. Its own disk must then have
-    /// a write before the write is acknowledged. A replica that is only about to be added does not change
-    /// that.
+    /// Whether the master is the only member of the in-sync set, or may become the only member at any moment.
+    /// In that case a write must be on the master's own disk before it is acknowledged. This also holds while
+    /// a replica is about to be added to the set.
     pub fn is_alone(&self, me: NodeId) -> bool {
         self.may_be_alone || self.in_sync.iter().all(|node| *node == me)
     }
@@ -122,8 +125,8 @@ impl InSyncKeeper {
         if self.replica_count(terms.me) < terms.replicas_min {
             others = others.min(terms.released_lsn);
         }
-        // Without a replica in the set, a write that is not on the disk would be in the memory of one machine
-        // only.
+        // If the in-sync set contains no replica, a write that is not on the disk yet exists only in the
+        // memory of one machine. So wait for the disk.
         if terms.durable || (terms.has_replicas && self.is_alone(terms.me)) {
             CommitLimit::Durable { others }
         } else {
@@ -151,17 +154,21 @@ impl InSyncKeeper {
             Some(SetChange::Grow(to)) => self.joining.extend(to.difference(&self.in_sync)),
             Some(SetChange::Confirm | SetChange::WriteAck(_)) => {}
             None if self.joining.is_empty() && !self.may_be_alone => {}
-            // An abandoned proposal still makes writes wait for a replica or for the disk. A new generation
-            // voids it.
+            // A proposal that is no longer wanted may still take effect, so writes still wait for a replica
+            // or for the disk. Confirming the current set raises the shard config's generation, which
+            // invalidates that proposal.
             None => return Some(SetChange::Confirm),
         }
         change
     }
 
-    /// Whether the master may propose `change` yet. `replicas` must be those with which it was planned. A
-    /// master that is to be the only member must first have all acknowledged writes on its disk, because
-    /// afterwards no other member is sure to have them. A replica that is to be added must first have all
-    /// acknowledged writes; some may date from before the commit rule took the replica into account.
+    /// Whether the master may propose `change` yet. `replicas` must be the replicas with which the change was
+    /// planned.
+    ///
+    /// * If the master is to become the only member of the in-sync set, all acknowledged writes must first be
+    ///   on its disk, because afterwards no other member is sure to hold them.
+    /// * If a replica is to be added, it must first hold all acknowledged writes. Some of these may have been
+    ///   acknowledged before writes began to wait for that replica.
     pub fn may_ask(&self, change: &SetChange, replicas: &[ReplicaState], durable_lsn: Lsn) -> bool {
         match change {
             SetChange::Shrink(to) if to.len() == 1 => durable_lsn >= self.acknowledged_lsn,

@@ -56,10 +56,11 @@ impl Ack {
 /// How long a master waits for replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LagLimits {
-    /// `replica-lag-max`: a replica counts as lagging if it owes an acknowledgement for longer than this.
+    /// `replica-lag-max`: a replica counts as lagging if the master waits for its acknowledgement for longer
+    /// than this.
     pub lag_max_ms: u64,
-    /// A replica that is disconnected for longer than this counts as lagging, even if it owes no
-    /// acknowledgement.
+    /// A replica that is disconnected for longer than this counts as lagging, even if it has acknowledged the
+    /// whole log.
     pub away_max_ms: u64,
     /// `slow-replica-wait`: a replica counts as slow if it stays behind another replica for longer than this.
     pub slow_wait_ms: u64,
@@ -74,17 +75,18 @@ pub struct LagLimits {
 pub struct ReplicaState {
     /// The replica.
     pub node: NodeId,
-    /// For how long the replica has owed an acknowledgement of records that the master has written. If the
-    /// replica has been disconnected for too long, this is the time since it disconnected. It is `u64::MAX`
-    /// if the replica is leaving.
+    /// For how long the master has been waiting for the replica to acknowledge records. If the replica has
+    /// been disconnected for too long, this is the time since it disconnected. It is `u64::MAX` if the
+    /// replica is leaving.
     pub lag_ms: u64,
     /// Like `lag_ms`, but counted from the replica's last progress. A replica that works through a backlog
     /// lags without being stalled.
     pub stalled_ms: u64,
     /// Whose fault it is if the replica is late.
     pub blame: Blame,
-    /// The replica lacks records that no client is waiting for any more, but that reads would have to wait
-    /// for. For example, the master has restarted and has not heard from the replica since.
+    /// The replica lacks records that no writing client is waiting for any more, but reads would have to wait
+    /// until the replica acknowledges these records. For example, the master has restarted and has not heard
+    /// from the replica since.
     pub blocks_reads: bool,
     /// The replica stays behind another replica ([`pace`]).
     pub is_slow: bool,
@@ -104,15 +106,15 @@ impl ReplicaState {
         self.lag_ms == u64::MAX
     }
 
-    /// Whether the replica may be dropped although `min-replicas-to-write` needs it. No write is acknowledged
-    /// then, but the replica can no longer take over.
+    /// Whether the replica may be dropped from the in-sync set although `min-replicas-to-write` needs it.
+    /// After such a drop, the master still acknowledges no writes, and the replica can no longer be promoted.
     fn is_out_of_reach(&self, lag_max_ms: u64) -> bool {
         self.blame == Blame::DiskLost
             || self.stalled_ms > MINIMUM_WAIT_MS
             || self.blocks_reads && self.stalled_ms > lag_max_ms
     }
 
-    /// Whether there is evidence that the fault is on the replica's side, if it is late.
+    /// Whether there is evidence that a delay of this replica is the replica's fault, and not the master's.
     pub fn is_to_blame(&self) -> bool {
         self.is_leaving() || self.blame != Blame::Unproven
     }
@@ -164,7 +166,8 @@ pub struct Condition {
     pub is_copying: bool,
     /// The replica has reported that its log accepts records.
     pub can_write: bool,
-    /// For how long the replica has owed an acknowledgement, or `None` if it owes none.
+    /// For how long the master has been waiting for the replica's acknowledgement, or `None` if no
+    /// acknowledgement is outstanding.
     pub owes_ms: Option<u64>,
     /// The replica has written the records to its log but has not synced them, and the master is waiting for
     /// that sync.
@@ -190,10 +193,11 @@ pub fn out_of_sync_reason(condition: &Condition) -> OutOfSyncReason {
 /// A change of the in-sync set that the master asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SetChange {
-    /// A set without the replicas that lag. Writes wait for them until this change is committed.
+    /// The new in-sync set, without the replicas that lag. Writes keep waiting for those replicas until this
+    /// change is committed.
     Shrink(BTreeSet<NodeId>),
-    /// A set with the replicas that have caught up. Writes wait for them even before the master asks for this
-    /// change.
+    /// The new in-sync set, including the replicas that have caught up. Writes wait for those replicas even
+    /// before the master proposes this change.
     Grow(BTreeSet<NodeId>),
     /// Proposes the unchanged set, which invalidates earlier proposals that may still be in transit.
     Confirm,
@@ -201,20 +205,22 @@ pub enum SetChange {
     WriteAck(WriteAck),
 }
 
-/// The change to ask for now, if any: first replicas that lag are dropped, then replicas that are ready are
-/// added. A ready replica may still lack acknowledged writes: under steady load it always does, until writes
-/// wait for it. A replica is ready if it is steady and lags by at most half of `lag_max_ms`. Replicas in
-/// `joining`, for which writes already wait, may lag by the full `lag_max_ms`, like members of the set.
+/// The change of the in-sync set to propose now, if any. Replicas that lag are dropped first, and then
+/// replicas that are ready are added. A replica is ready if it is steady and lags by at most half of
+/// `lag_max_ms`. A ready replica may still lack acknowledged writes. Under constant load it always lacks
+/// some, until writes begin to wait for it. Writes already wait for the replicas in `joining`, so these may
+/// lag by the full `lag_max_ms`, like members of the set.
 ///
-/// A replica that leaves is always dropped. Any other one is dropped only if `replicas_min` others remain or
-/// it has been waited for long enough ([`MINIMUM_WAIT_MS`]), and then by the first row that applies:
+/// A replica that is leaving is always dropped. Any other replica is dropped only if `replicas_min` other
+/// replicas remain, or if the master has waited for it for [`MINIMUM_WAIT_MS`]. The first row that applies
+/// then decides when it is dropped:
 ///
-/// | the rest of the set | the replica is dropped |
+/// | the rest of the in-sync set | the replica is dropped |
 /// |---|---|
-/// | has a replica that keeps up | when it is slow, or after `lag_max_ms` |
-/// | has a replica that makes progress | after `last_wait_ms` |
-/// | has none, and the shard has other replicas | when all replicas are to blame, after `last_wait_ms` without progress |
-/// | has none, and it is the shard's only replica | when it is to blame, after `lag_max_ms` without progress; at once if that is chronic |
+/// | contains a replica that keeps up | when it is slow, or after `lag_max_ms` |
+/// | contains a replica that makes progress | after `last_wait_ms` |
+/// | contains no such replica, and the shard has other replicas | when all replicas are to blame, after `last_wait_ms` without progress |
+/// | contains no replica, and this is the shard's only replica | when it is to blame, after `lag_max_ms` without progress; at once if it is late repeatedly |
 ///
 /// If all replicas in the set are late, or if there are too few of them for `replicas_min`, any fit replica
 /// is added first.

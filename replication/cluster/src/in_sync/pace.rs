@@ -9,16 +9,19 @@ use holdfast_ids::Lsn;
 /// measuring time, because acknowledgements wait unread in the master's sockets while the master itself is
 /// stalled.
 pub const STEP_MS: u64 = 10;
-/// The round trip that is assumed until one has been measured. It is about that to another continent.
+/// The round-trip time that is assumed until one has been measured. It is roughly the round-trip time to
+/// another continent.
 const UNKNOWN_TRIP_MS: u64 = 250;
-/// The lowest speed that is tolerated while a replica stores a long group of records: 10 MB per second.
+/// The lowest speed that is tolerated while a replica stores a long group of records (the records of one
+/// large command, transaction or script): 10 MB per second.
 const SLOWEST_BYTES_PER_MS: u64 = 10_000;
-/// A replica that reports its progress in a long group may receive it this slowly: 200 KB a second.
+/// The lowest speed that is tolerated while a replica receives a long group of records and reports its
+/// progress: 200 KB per second.
 const SLOWEST_RECEIVED_BYTES_PER_MS: u64 = 200;
-/// One such report gives the replica at most this much time.
+/// Each progress report during a long group of records extends the replica's deadline by at most this much.
 const PIECE_MS_MAX: u64 = 5000;
 
-/// The pace of a replica on one connection.
+/// Measures how fast a replica acknowledges the log on one connection.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Pace {
     /// The end of the chunk whose round trip is being measured, and when it was sent.
@@ -36,7 +39,7 @@ pub struct Pace {
     /// The position up to which a long group of records has been sent, and the time until which the replica
     /// need not acknowledge the group.
     grace: Option<(Lsn, u64)>,
-    /// How far the replica has reported to have received a long group.
+    /// The position up to which the replica has reported that it has received a long group of records.
     received: Lsn,
     /// When the replica was last slow.
     pub slow_at_ms: u64,
@@ -56,9 +59,9 @@ impl Pace {
         self.grace = Some((piece.end, self.grace_until_ms().max(now_ms) + more_ms));
     }
 
-    /// Notes that the replica has received this much of a long group, which gives it time for the next piece.
-    /// The master's socket cannot show that progress, because it accepts megabytes at once and then blocks
-    /// for seconds on a slow link.
+    /// Notes that the replica has received this part of a long group of records, and extends its deadline for
+    /// the next part. The master's socket cannot show that progress, because the socket accepts megabytes at
+    /// once and then blocks for seconds on a slow link.
     pub fn on_piece_received(&mut self, received: core::ops::Range<Lsn>, now_ms: u64) {
         let piece_start = self.received.max(received.start);
         if let Some((sent, until_ms)) = &mut self.grace

@@ -10,18 +10,20 @@ use crate::in_sync::{LagLimits, ReplicaState};
 /// A replica may join the in-sync set when it has been streaming for this long, or longer if it has been
 /// dropped often.
 const STEADY_MS: u64 = 300;
-/// For a flapping replica `STEADY_MS` doubles at most this many times. Each drop makes writes wait.
+/// `STEADY_MS` doubles at most this many times for a replica that is dropped from the in-sync set again and
+/// again. The time is increased because writes have to wait before each drop.
 const STEADY_DOUBLED_MAX: u32 = 4;
 /// A replica that was dropped for being slow repeatedly may rejoin the in-sync set when none of its
 /// acknowledgements has been slow for this long. Each time it is dropped again, the time doubles, at most
 /// `PROBATION_DOUBLED_MAX` times.
 const PROBATION_MS: u64 = 10_000;
 const PROBATION_DOUBLED_MAX: u32 = 2;
-/// A drop is forgotten when the replica was not dropped again for this long.
+/// The master forgets that it has dropped a replica from the in-sync set when the replica has not been
+/// dropped again for this long.
 const DROPS_MS: u64 = 60_000;
 /// A replica may join the in-sync set if its last acknowledgement took at most this fraction of
-/// `replica-lag-max`. Three quarters, because a replica with `appendfsync everysec` takes a second when the
-/// master waits for its disk.
+/// `replica-lag-max`. The fraction is as high as three quarters, because a replica with `appendfsync
+/// everysec` takes a second when the master waits for the replica's disk.
 const ACK_SHARE_OF_LAG_MAX: (u64, u64) = (3, 4);
 
 /// What a master's log stream knows of a replica.
@@ -38,7 +40,8 @@ pub struct ReplicaFacts {
     pub streaming_ms: Option<u64>,
     /// The replica stays behind another replica.
     pub is_slow: bool,
-    /// For how long the replica has owed an acknowledgement, or 0 if it owes none.
+    /// For how long the master has been waiting for the replica's acknowledgement, or 0 if no acknowledgement
+    /// is outstanding.
     pub owes_ms: u64,
     /// For how much of `owes_ms` the replica has made no progress.
     pub stalled_ms: u64,
@@ -60,13 +63,15 @@ pub struct ReplicaFacts {
 }
 
 impl ReplicaFacts {
-    /// For how long the replica has owed an acknowledgement, or has had no connection.
+    /// For how long the master has been waiting for the replica's acknowledgement, or the replica has had no
+    /// connection.
     pub fn missed_ms(&self) -> u64 {
         self.owes_ms.max(self.away_ms.unwrap_or(0))
     }
 }
 
-/// For each replica: how often it was dropped in a row, and when last. Voluntary departures do not count.
+/// For each replica: how many times in a row it was dropped from the in-sync set, and when it was last
+/// dropped. It does not count when a replica leaves the set voluntarily.
 #[derive(Clone, Default, Debug)]
 pub struct Drops(BTreeMap<NodeId, (u32, u64)>);
 
@@ -79,7 +84,8 @@ impl Drops {
         *last_ms = now_ms;
     }
 
-    /// Computes a replica's state. One that is away for over `away_max_ms` lags even if it owes nothing.
+    /// Computes a replica's state. A replica that is disconnected for more than `away_max_ms` counts as
+    /// lagging, even if it has acknowledged the whole log.
     pub fn judge(&self, replica: &ReplicaFacts, limits: &LagLimits) -> ReplicaState {
         let LagLimits { lag_max_ms, away_max_ms, .. } = *limits;
         let ReplicaFacts { node, blame, blocks_reads, acked_lsn, is_slow, no_failover, .. } = *replica;

@@ -31,11 +31,13 @@ pub enum Role {
 pub enum Action {
     /// This node's shard, epoch, role or master has changed. The action is also sent once after the start.
     ///
-    /// A master takes no frame of an older epoch, appends an EpochStart when the log's epoch is older,
-    /// applies what is logged, and serves. A replica replicates from `master`; when it rejoins, it
-    /// quarantines a diverged tail. When the log is that of another shard, the log and the data are of no use
-    /// here: a replica takes a full copy, and a master (a node that was forgotten and founded a cluster
-    /// again) starts empty.
+    /// A master rejects frames of older epochs, appends an EpochStart record if its log is still in an older
+    /// epoch, applies its log, and serves. A replica replicates from `master`. If the end of the replica's
+    /// log has diverged from the master's log, the replica quarantines that end.
+    ///
+    /// If the log belongs to another shard, the log and the data are useless. A replica then takes a full
+    /// copy, and a master starts empty. Such a master is a node that was forgotten and has founded a new
+    /// cluster.
     ///
     /// Afterwards pass in [`crate::Input::Log`] with `fence` at least `epoch`.
     Role {
@@ -55,8 +57,8 @@ pub enum Action {
         /// The election's epoch.
         epoch: Epoch,
     },
-    /// Hold clients' writes and everything else that appends to the log (expiry, eviction), but go on
-    /// streaming. Then pass in [`crate::Input::WritesPaused`].
+    /// Pause clients' writes and everything else that appends to the log (expiry, eviction), but keep sending
+    /// the log to the replicas. Then pass in [`crate::Input::WritesPaused`].
     PauseWrites {
         /// The shard.
         shard: ShardId,
@@ -65,8 +67,8 @@ pub enum Action {
         /// The replica that takes over.
         to: NodeId,
     },
-    /// The handover is over. Let the held writes go on, or answer them with MOVED if this node is a replica
-    /// by now.
+    /// The handover is over. Resume the paused writes, or answer them with MOVED if this node is a replica by
+    /// now.
     ResumeWrites {
         /// The shard.
         shard: ShardId,
@@ -88,13 +90,13 @@ pub enum Action {
         /// The master that gets them.
         to: NodeId,
     },
-    /// Quarantine the data, and continue as for [`Self::Found`], with a new shard.
+    /// Quarantine this node's data, and then found a new cluster with a new shard, as for [`Self::Found`].
     StartAgain {
         /// Also take a new node id.
         hard: bool,
     },
-    /// Found a cluster of which this node is the only member. Pass in [`crate::Input::Founded`] or
-    /// [`crate::Input::NotFounded`] next.
+    /// Create ("found") a new cluster of which this node is the only member. Pass in
+    /// [`crate::Input::Founded`] or [`crate::Input::NotFounded`] next.
     Found,
     /// Let the log stream plan the next change of the in-sync set. If there is one, pass in
     /// [`crate::Input::InSyncPlan`].
@@ -118,10 +120,11 @@ pub enum Work {
     Propose(Change),
     /// Make a new connection to this node: [`Done::Probed`].
     Probe(NodeId),
-    /// Send an echo, from the thread that sends the log: [`Done::Echoed`].
+    /// Send an echo (a test of the network link) from the thread that sends the log. The result is
+    /// [`Done::Echoed`].
     Echo(Echo),
-    /// Close the slots to commands until [`Action::OpenSlots`] or [`Action::StartAgain`], whatever role is
-    /// requested meanwhile: [`Done::SlotsClosed`], or [`Done::Failed`].
+    /// Make the slots reject commands until [`Action::OpenSlots`] or [`Action::StartAgain`], even if this
+    /// node's role changes meanwhile. The result is [`Done::SlotsClosed`] or [`Done::Failed`].
     CloseSlots,
     /// Ask other members whether the cluster has forgotten this node: [`Done::Forgotten`].
     AskWhetherForgotten,
@@ -132,7 +135,8 @@ pub enum Work {
 pub enum Done {
     /// The outcome of the proposal, or the reason why it failed or its outcome is unknown.
     Decided(Result<Outcome, ProposalError>),
-    /// The incarnation of the node that answered; `None` if it did not answer.
+    /// The incarnation (the number of the process start) of the node that answered, or `None` if the node did
+    /// not answer.
     Probed(Option<Incarnation>),
     /// The result of the echo, which tests this node's network link.
     Echoed(EchoOutcome),
@@ -144,7 +148,7 @@ pub enum Done {
     Failed(String),
 }
 
-/// What closed slots hold.
+/// What the slots contained when they were closed to commands.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SlotContents {
     /// At least one slot has a key.
@@ -154,8 +158,8 @@ pub struct SlotContents {
 }
 
 impl Action {
-    /// Whether the action is logged. The others are too frequent, or are steps of something that is logged as
-    /// a whole.
+    /// Whether the action is logged. Other actions are not logged because they are too frequent, or because
+    /// they are steps of an operation that is logged as a whole.
     pub fn is_news(&self) -> bool {
         use Action::{Fence, Join, MoveSlots, PauseWrites, ResumeWrites, Role};
         matches!(

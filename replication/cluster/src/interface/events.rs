@@ -14,7 +14,7 @@ use crate::registry::change::Refusal;
 use crate::registry::durations::Durations;
 use crate::registry::obstacle::Obstacle;
 
-/// What holds up a master's writes.
+/// What delays a master's writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Culprit {
     /// The master's process stalls.
@@ -26,12 +26,13 @@ pub enum Culprit {
     /// No replica answers, and large messages do not pass between the master and the voters on other
     /// machines. The fault may be on either side.
     PathToVoters,
-    /// The master's replies or full copies fill its link. Another master would have the same load.
+    /// The master's replies or full copies saturate its network link. Another master would have the same
+    /// load.
     FullLink,
     /// Large values or migrating slots take long to reach the replicas, and the other writes wait behind
     /// them.
     Backlog,
-    /// The connection that carries the log to a replica, although new connections between the two
+    /// The connection that carries the log to a replica is slow, although new connections between the two
     /// machines are fast. The fault may be on either side.
     Connection,
     /// This replica, or the network link to it, delays the writes.
@@ -68,7 +69,7 @@ impl Culprit {
 /// Why a master's writes have been slow lately.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SlowWrites {
-    /// What holds them up.
+    /// What delays the writes.
     pub culprit: Culprit,
     /// The percentage of the last 20 s during which writes have waited.
     pub percent: u64,
@@ -110,9 +111,9 @@ pub enum Event {
         /// Why it failed; `None` when the node could be reached but did not answer.
         refusal: Option<Refusal>,
     },
-    /// This node has `cluster-auto-join`, and does not join.
+    /// This node has `cluster-auto-join`, but cannot join for this reason.
     NotJoining(Obstacle),
-    /// A node has joined by itself in place of a silent member.
+    /// An empty node has joined automatically, to replace a member that does not answer.
     Replacing {
         /// The member that does not respond. It is removed when the new node is in sync.
         old: NodeId,
@@ -186,12 +187,12 @@ pub enum Event {
     Durations(Durations),
     /// A suspected node answers again.
     AnswersAgain(NodeId),
-    /// A majority of the voters suspects a node (FAIL). Another node said so, or this node counted the
-    /// reports.
+    /// A majority of the voters suspects a node (FAIL). Either another node has announced this, or this node
+    /// has counted the voters' reports itself.
     Failed {
         /// The node.
         node: NodeId,
-        /// The node that said so; `None` when this node counted the reports.
+        /// The node that announced the failure, or `None` if this node counted the reports itself.
         by: Option<NodeId>,
     },
     /// A failed node counts as healthy again (FAIL cleared).
@@ -389,7 +390,8 @@ impl fmt::Display for Event {
             Self::MasterChanged { shard, epoch, master, was } => {
                 write!(
                     f,
-                    "The master of shard {shard} is now {master} at epoch {epoch}; the previous master was {was}"
+                    "The master of shard {shard} is now {master} at epoch {epoch}; the previous master was \
+                     {was}"
                 )
             }
             Self::UncleanPromotion { shard, epoch, master, kept, in_sync } => {

@@ -60,21 +60,22 @@ pub struct Settings {
     /// `cluster-migration-barrier`: how many replicas a master keeps when one of them moves to a master that
     /// has none. `None`: none of them moves (`cluster-allow-replica-migration no`).
     pub migration_barrier: Option<usize>,
-    /// `unclean-failover`. A master has this setting copied to its shard config.
+    /// `unclean-failover`. A master proposes to copy its value of this setting into its shard config.
     pub unclean_failover: bool,
     /// `cluster-auto-join`.
     pub auto_join: bool,
     /// According to this node's configuration files, clients need no password. The value at the start is
     /// used, because an unauthorized client could set a password later.
     pub is_open: bool,
-    /// Whether a log that shrank across a restart counts as possibly lacking acknowledged writes. Only
-    /// simulations turn this off, to show that another rule against such logs is needed.
+    /// Whether a log that has become shorter across a restart counts as possibly lacking acknowledged writes.
+    /// Only simulations turn this off, to show that a different rule, which also protects against such logs,
+    /// is needed.
     pub compares_logs: bool,
     /// Whether the last living in-sync member of a shard with slots is refused when it wants to leave. Only
     /// simulations turn this off, to show that the rule is needed.
     pub keeps_last_copy: bool,
-    /// Whether a master needs evidence before it continues without replicas. Only simulations turn this off,
-    /// to show that the rule is needed.
+    /// Whether a master needs evidence that the replicas are at fault before it continues without them. Only
+    /// simulations turn this off, to show that the rule is needed.
     pub needs_evidence: bool,
 }
 
@@ -103,8 +104,8 @@ impl Default for Settings {
     }
 }
 
-/// What this node reports about itself. The core has the registry updated when it differs
-/// (`Change::UpdateNode`).
+/// What this node reports about itself. If the registry has different values, the core proposes to update the
+/// registry (`Change::UpdateNode`).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct OwnRecord {
     /// The node's addresses and ports. While `ip` is empty, the registry keeps the IP address that it already
@@ -116,11 +117,11 @@ pub struct OwnRecord {
     pub incarnation: Incarnation,
     /// `cluster-replica-no-failover`.
     pub no_failover: bool,
-    /// The earlier incarnations of this data directory ([`crate::StartClaim::follows`]).
+    /// The earlier process starts on this data directory ([`crate::StartClaim::follows`]).
     pub follows: Vec<Incarnation>,
 }
 
-/// This node's part in the metadata group.
+/// Whether this node is in a metadata group, and whether that group has a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GroupPart {
     /// This node is in no metadata group.
@@ -149,7 +150,7 @@ pub enum Input {
     Link {
         /// The node.
         node: NodeId,
-        /// It is up.
+        /// Whether the connection is up now.
         connected: bool,
     },
     /// The members that were found at other addresses than those in the registry. Passed in every second.
@@ -164,8 +165,8 @@ pub enum Input {
         target: Target,
         /// The reason, as text for messages.
         why: String,
-        /// Another attempt would fail in the same way: no process listens there, or the node there refuses
-        /// this one.
+        /// Another attempt would fail in the same way, because no process listens at the address, or because
+        /// the node at the address rejects this node.
         is_final: bool,
     },
     /// The driver could not carry out [`Action::Join`], for this reason. The core repeats the action.
@@ -179,12 +180,14 @@ pub enum Input {
     },
     /// The driver could not carry out [`Action::StartAgain`] or [`Action::Found`], for this reason.
     NotFounded(String),
-    /// This node's part in the metadata group. Passed in before each tick.
+    /// Whether this node is in a metadata group, and whether that group has a leader. Passed in before each
+    /// tick.
     Group(GroupPart),
     /// This process was started on a copy of the directory of a running node. From now on, the process takes
     /// no part in the cluster.
     IsCopy,
-    /// The registry after the newest change applied. Versions may be skipped; an older one is ignored.
+    /// The registry, with the newest change applied. Versions may be skipped. A registry that is older than
+    /// the current one is ignored.
     Registry(Arc<Registry>),
     /// The leader of the metadata group, as far as this node's Raft knows.
     Leader(Option<NodeId>),
@@ -196,16 +199,18 @@ pub enum Input {
     /// The positions of this node's own log. Passed in after a fence or a role change was carried out, before
     /// each registry, and about every 100 ms.
     Log(LogReport),
-    /// What has held up this node's writes. Passed in before each tick.
+    /// What has delayed this node's writes. Passed in before each tick.
     Delays(CommitDelays),
-    /// Writes are held for the handover at `epoch`: the log ends at `end` and stays there.
+    /// Writes are paused for the handover at `epoch`. The log ends at `end`, and does not grow while writes
+    /// are paused.
     WritesPaused {
         /// The handover's epoch, from [`Action::PauseWrites`].
         epoch: Epoch,
         /// The log's end.
         end: LogPoint,
     },
-    /// The last result of [`crate::Cluster::to_remember`] before this start. Passed in before any message.
+    /// The other nodes' log positions that this node saved before its restart, which are the last result of
+    /// [`crate::Cluster::to_remember`]. Passed in before any message.
     Remembered(BTreeMap<NodeId, SyncedLog>),
     /// Whether this node holds any key. A node that does joins no other cluster.
     HoldsKeys(bool),
@@ -255,7 +260,8 @@ pub struct Outputs {
     /// accepted. A refusal means that another proposal came first. After a second the core repeats any change
     /// that is still needed.
     pub propose: Vec<Change>,
-    /// Gossip connections to drop and dial anew before anything is sent: they may be dead without an error.
+    /// Gossip connections to close and open again before anything is sent, because they may be dead although
+    /// they have reported no error.
     pub reconnect: Vec<NodeId>,
     /// Addresses that members report for themselves or others. The driver must verify each one with a
     /// handshake (hello).
@@ -264,15 +270,15 @@ pub struct Outputs {
     pub send: Vec<Send>,
     /// Answers to [`Input::Asked`], of this step or an earlier one.
     pub answers: Vec<(Ticket, Answer)>,
-    /// Until when this node may serve as master, by the driver's clock. The server compares it with the time
-    /// at which a read was done.
+    /// Until when this node may serve as master, by the driver's clock. The server answers a read only if it
+    /// has executed the read before this time.
     pub lease_until_ms: u64,
     /// Until when this node may treat the ACL users in its registry as current, by the driver's clock.
     pub users_known_until_ms: u64,
     /// Most voters do not answer this node. It should not lead the metadata group then, because it would
     /// notice no failure.
     pub is_cut_off: bool,
-    /// This node should take over the lead of the metadata group.
+    /// This node should take over as the leader of the metadata group.
     pub wants_lead: bool,
     /// The latest time for the next [`Input::Tick`].
     pub wake_at_ms: u64,

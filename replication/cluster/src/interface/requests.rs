@@ -10,7 +10,7 @@ use holdfast_ids::NodeId;
 use crate::membership::join::Target;
 use crate::registry::change::{Change, Outcome, Refusal};
 
-/// The driver's number for an [`AdminRequest`]. Each gets exactly one answer.
+/// The number that the driver assigns to an [`AdminRequest`]. Each request gets exactly one answer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket(pub u64);
 
@@ -21,7 +21,7 @@ pub type Answer = Result<Outcome, AdminError>;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AdminRequest {
     /// Propose this change to the metadata group. A change that removes a copy of the data (CLUSTER FORGET,
-    /// CLUSTER REPLICATE) is proposed only when the cluster can spare that node.
+    /// CLUSTER REPLICATE) is proposed only when the cluster does not need that copy.
     Change(Change),
     /// CLUSTER MEET. The core retries until a time limit, or until an error shows that retrying is useless.
     Meet(Target),
@@ -32,7 +32,8 @@ pub enum AdminRequest {
         /// This node takes a new id.
         hard: bool,
     },
-    /// This replica is about to stop: have it dropped from the in-sync set, so that no write waits for it.
+    /// This replica is about to stop, so its master should drop it from the in-sync set. Then no write has to
+    /// wait for the replica.
     LeaveInSyncSet,
     /// This node is about to stop, so another node should become a voter in its place, if one can.
     PassVoteOn,
@@ -69,7 +70,7 @@ pub enum Failover {
 pub enum ProposalError {
     /// The registry refuses it, for this reason.
     Refused(String),
-    /// There was no leader in time. The change was not made, and will not be.
+    /// No metadata leader was found in time. The change was not made, and will not be made later.
     NoLeader,
     /// Raft has stopped on this node. The change was not proposed.
     Stopped(String),
@@ -111,7 +112,7 @@ pub enum AdminError {
     LastCopy(NodeId),
     /// CLUSTER REPLICATE of a replica whose master does not answer.
     MasterDoesNotAnswer,
-    /// This replica's master has not had it dropped from the in-sync set.
+    /// This replica is still in the in-sync set, because its master has not dropped it.
     StillInSync,
     /// The metadata group would lose its majority if the node `of` left.
     VoteNeeded {

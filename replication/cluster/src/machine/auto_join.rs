@@ -29,7 +29,8 @@ const SHOWN_MS: u64 = 10_000;
 const OVERLAP_MS: u64 = 60_000;
 
 impl Cluster {
-    /// Whether this node wants [`crate::Input::Seed`].
+    /// Whether this node is looking for a cluster to join, so that the driver should pass in
+    /// [`crate::Input::Seed`].
     pub fn seeks_cluster(&self) -> bool {
         self.is_empty_and_alone() && self.auto_join.stopped_by.is_none()
     }
@@ -38,7 +39,8 @@ impl Cluster {
         self.settings.auto_join && self.may_join() && self.registry.slots.assigned() == 0
     }
 
-    /// The value of [`crate::Liveness::obstacle`].
+    /// Why an empty node cannot replace the member `node`, or why this node cannot join if `node` is this
+    /// node ([`crate::Liveness::obstacle`]).
     pub(super) fn obstacle_of(&self, now_ms: u64, node: NodeId) -> Option<Obstacle> {
         let latest = self.auto_join.obstacles.get(&node).filter(|(_, at_ms)| now_ms - at_ms < SHOWN_MS);
         let latest = latest.map(|(obstacle, _)| *obstacle);
@@ -52,8 +54,8 @@ impl Cluster {
     pub(super) fn watch_auto_join(&mut self, now_ms: u64, out: &mut Outputs) {
         let nodes = &self.registry.nodes;
         if nodes.len() > 1 && nodes.contains_key(&self.me) && self.start_is_recorded() {
-            // Of two members with the same host and port, one is removed automatically, and that node may be
-            // needed again later.
+            // If two members have the same host and port, one of them is removed automatically. The removed
+            // node may be needed again later, so such a removal must not stop it from joining again.
             let is_paired =
                 self.registry.replacements.iter().any(|(old, new)| [old, new].contains(&&self.me));
             self.auto_join.stopped_by = (!is_paired).then_some(Obstacle::WasRemoved);
@@ -84,8 +86,9 @@ impl Cluster {
         from_ip: Option<String>,
         out: &mut Outputs,
     ) {
-        // Nodes that are being formed into a cluster get their slots last. A superseded cluster leaves new
-        // nodes to the cluster that replaced it.
+        // Offer no place in two cases. A cluster without slots is still being created, because slots are
+        // assigned last. A cluster that another cluster has replaced (superseded) leaves new nodes to its
+        // replacement.
         if self.registry.slots.assigned() == 0 || self.registry.superseded_by().is_some() {
             return;
         }
@@ -100,7 +103,7 @@ impl Cluster {
         let runs = |node: &NodeId| self.table.get(*node).is_none_or(|peer| peer.runs(now_ms, recently_ms));
         let namesakes = self.registry.namesakes(&address);
         let obstacle = if self.registry.nodes.contains_key(&sender) {
-            // The sender has not learned that it was admitted, and must meet this node again.
+            // The sender has not learned that it was admitted, so let it repeat its MEET with this node.
             None
         } else if is_open && is_protected {
             Some(Obstacle::NoPassword)

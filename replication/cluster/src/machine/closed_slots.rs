@@ -12,7 +12,8 @@ impl Cluster {
         self.start_work(Work::CloseSlots, out)
     }
 
-    /// Whether the slots are closed and hold no key. If they are open, starts closing them.
+    /// Whether this node may ask to join another cluster. That requires that its slots are closed to commands
+    /// and hold no key. If the slots are open, this function starts closing them.
     pub(super) fn may_ask_to_join(&mut self, out: &mut Outputs) -> bool {
         if self.closed_slots.to_join == ToJoin::Open {
             self.closed_slots.to_join = ToJoin::Closing(self.close_slots(out));
@@ -21,8 +22,8 @@ impl Cluster {
     }
 
     pub(super) fn on_closed_to_join(&mut self, now_ms: u64, done: &Done, out: &mut Outputs) {
-        // If the closed slots turn out to hold a key, this node cannot join, and asks the other node to join
-        // it instead.
+        // If the closed slots turn out to hold a key, this node cannot join the other node's cluster. It then
+        // asks the other node to join this node's cluster instead.
         self.holds_keys = !matches!(done, Done::SlotsClosed(contents) if !contents.hold_keys);
         self.closed_slots.to_join = if self.holds_keys { ToJoin::Open } else { ToJoin::ClosedAndEmpty };
         self.send_meets(now_ms, out);

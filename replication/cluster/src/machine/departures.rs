@@ -55,7 +55,8 @@ fn failed(error: AdminError) -> Progress {
 }
 
 impl Cluster {
-    /// Begins a departure.
+    /// Begins to remove a node from its cluster, its shard, the in-sync set or the voters, as `goal`
+    /// specifies.
     pub(super) fn depart(&mut self, now_ms: u64, goal: Goal, ticket: Option<Ticket>, out: &mut Outputs) {
         if matches!(goal, Goal::Reset { .. }) && self.is_resetting() {
             return out.answer(ticket, Err(AdminError::ResetUnderWay));
@@ -85,8 +86,8 @@ impl Cluster {
         false
     }
 
-    /// Ends all departures after an attempt to found a new cluster. A reset is answered with `of_reset`; the
-    /// others fail.
+    /// Ends all departures after an attempt to found a new cluster. A CLUSTER RESET is answered with
+    /// `of_reset`, and all other departures fail.
     pub(super) fn end_departures(&mut self, of_reset: &Answer, out: &mut Outputs) {
         for Departure { stage, ticket, .. } in self.departures.drain(..) {
             match stage {
@@ -207,9 +208,9 @@ impl Cluster {
                 if departure.is_undecided {
                     return self.propose_departure(departure, out);
                 }
-                // The removal expects the current shard config, so any change of the shard repeats all
-                // checks: a restarted member may have lost its log's tail, or this node may have become
-                // master.
+                // The removal is valid only for the current shard config. So after any change of the shard,
+                // all checks are repeated: a restarted member may have lost the end of its log, or this node
+                // may have become master.
                 departure.removal = Some(removal(&registry, self.me));
                 departure.stage = Stage::ClosingSlots { is_master: registry.is_master(self.me) };
                 departure.job = Some(self.close_slots(out));
@@ -230,7 +231,8 @@ impl Cluster {
                     Some(_) if is_replica_in_sync(&registry, self.me) => {
                         self.leave_in_sync_set(now_ms, departure, out)
                     }
-                    // Even a replica that is out of sync may be all that is left of its shard.
+                    // Even a replica that is out of sync may hold the last remaining copy of its shard's
+                    // data.
                     Some((shard, shard_config)) if registry.slots.owns_any(shard) => {
                         self.probe(now_ms, departure, [shard_config.master].into(), out)
                     }
@@ -251,7 +253,8 @@ impl Cluster {
     /// Checks that a reset throws away nothing that only this node has. A replica's keys are also on its
     /// master.
     fn check_contents(&self, is_master: bool, contents: SlotContents) -> Result<(), AdminError> {
-        // The keys of damaged slot snapshots are in the directory and not in memory.
+        // If the slot snapshots are damaged, their keys are not in memory but still exist on disk, so the
+        // node does not count as empty.
         let is_damaged = self.positions.is_some_and(|log| log.damaged);
         if contents.are_moving {
             Err(AdminError::ResetWhileSlotsMove)
@@ -316,7 +319,7 @@ impl Cluster {
         Continue(())
     }
 
-    /// Whether `start` is the incarnation that the registry has for `node`.
+    /// Whether `start` is the process start (incarnation) that the registry has recorded for `node`.
     fn is_recorded(&self, node: NodeId, start: Option<Incarnation>) -> bool {
         self.registry.nodes.get(&node).is_some_and(|record| Some(record.incarnation) == start)
     }
@@ -340,9 +343,9 @@ impl Cluster {
         }
     }
 
-    /// Continues when the metadata group does not need the leaving node's vote, or when no other node is
-    /// alive. Otherwise moves the vote first, because the remaining nodes could never elect a leader again: a
-    /// cluster of two nodes has one voter.
+    /// Continues the departure if the metadata group does not need the leaving node's vote, or if no other
+    /// node is alive. Otherwise this function first moves the vote to another node, because the remaining
+    /// nodes could never elect a leader again. For example, a cluster of two nodes has only one voter.
     fn move_vote(&mut self, now_ms: u64, departure: &mut Departure, out: &mut Outputs) -> Progress {
         let registry = self.registry.clone();
         let leaving = departure.leaving(self.me);
@@ -380,9 +383,9 @@ impl Cluster {
         now_ms >= departure.since_ms + 2 * self.settings.node_timeout_ms
     }
 
-    /// Continues when this replica is out of the in-sync set. While the master does not answer, the replica
-    /// must not join another shard: the master may come back without its unsynced records, and then needs the
-    /// replica's copy.
+    /// Continues the departure when this replica has left the in-sync set. While the master does not answer,
+    /// the replica must not join another shard. The master may come back without the records that it had not
+    /// synced, and then needs the replica's copy of them.
     fn leave_in_sync_set(&mut self, now_ms: u64, departure: &mut Departure, out: &mut Outputs) -> Progress {
         if !is_replica_in_sync(&self.registry, self.me) {
             return self.propose_departure(departure, out);
@@ -396,7 +399,7 @@ impl Cluster {
         Continue(())
     }
 
-    /// The last stage.
+    /// Proposes the change that removes the node. This is the last stage of a departure.
     fn propose_departure(&mut self, departure: &mut Departure, out: &mut Outputs) -> Progress {
         let change = match (departure.goal, &departure.removal) {
             (Goal::Reset { .. }, Some(removal)) => {

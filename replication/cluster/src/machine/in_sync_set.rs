@@ -10,9 +10,9 @@ use crate::interface::actions::{Action, Work};
 use crate::interface::events::Event;
 use crate::registry::change::Change;
 
-/// A master drops its last replica only after it has held its lease without a break for this long, or for
-/// `replica-lag-max` if that is shorter. A master that was cut off and got one lease in a brief reconnection
-/// must not qualify.
+/// A master drops its last replica from the in-sync set only after it has held its lease without a break for
+/// this long, or for `replica-lag-max` if that is shorter. This excludes a master that is cut off from the
+/// network, and got a single lease during a brief reconnection.
 const STEADY_LEASE_MS: u64 = 2000;
 /// A time limit that in effect never expires. Only a replica that is leaving has a higher lag than this.
 const ENDLESS_MS: u64 = u64::MAX - 1;
@@ -30,8 +30,8 @@ impl Cluster {
         } else {
             state.outage_ms = wait_ms.min(state.outage_ms).saturating_sub(passed_ms);
         }
-        // During an outage no write has been waiting for a replica. The replica whose return ends the outage
-        // must be given time to catch up.
+        // While this master had no lease, writes were waiting for the lease and not for a replica. So do not
+        // drop the replica whose return has ended the outage before it has had time to catch up.
         let last_wait_ms = if state.outage_ms > 0 { ENDLESS_MS } else { wait_ms };
         if self.in_sync_set.proposal.is_none()
             && shard_config.master == self.me

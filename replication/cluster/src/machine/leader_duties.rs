@@ -24,10 +24,10 @@ use crate::registry::shard_config::{Pending, ShardConfig};
 use crate::registry::voters::{desired_learners, desired_voters};
 use crate::slots::slot_balance::SlotBalance;
 
-/// How often the spread of the voters and the learners are checked.
+/// How often the leader checks which nodes should be voters and learners.
 const VOTERS_EVERY_MS: u64 = 1000;
-/// A header that a voter has passed on stays valid for this long. The voter repeats it at every tick while it
-/// hears the member.
+/// A member's header that a voter has forwarded stays valid for this long. The voter forwards a header at
+/// every tick while it hears the member.
 const PASSED_ON_VALID_MS: u64 = 500;
 
 impl Cluster {
@@ -92,7 +92,8 @@ impl Cluster {
         }
     }
 
-    /// Moves this replica to a master that has none, when its own master can spare it.
+    /// Moves this replica to a master that has no replica, if this replica's own master has more replicas
+    /// than it needs.
     pub(super) fn migrate_replica(&mut self, now_ms: u64, out: &mut Outputs) {
         let to = self.settings.migration_barrier.filter(|_| self.leader.is_some()).and_then(|barrier| {
             let timeout_ms = self.node_timeout_ms();
@@ -170,7 +171,8 @@ impl Cluster {
         now_ms.saturating_sub(granted_ms.max(self.started_ms).unwrap_or(now_ms))
     }
 
-    /// On a voter: tells the metadata leader which masters get no more leases from it, and since when.
+    /// On a voter: tells the metadata leader to which masters this voter grants no more leases, and since
+    /// when.
     pub(super) fn report_withheld_leases(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         let Some(leader) = self.leader.filter(|leader| *leader != self.me) else { return };
@@ -214,7 +216,8 @@ impl Cluster {
     /// Whether the master of slots has failed and a living replica can take over, or the master has restarted
     /// with a shorter log.
     fn needs_election(&self, shard: ShardId, shard_config: &ShardConfig) -> bool {
-        // The master's fence reaches the present epoch once it is master, or has won an election.
+        // Once the master has taken its role or has won an election, its fence (the oldest epoch that it
+        // accepts) equals the current epoch. A lower fence means that neither has happened yet.
         let lacks_writes = self.table.get(shard_config.master).is_some_and(|peer| {
             // A master that is the only in-sync member may stay master after a power cut, but not if its data
             // directory is an outdated copy.
@@ -259,7 +262,8 @@ impl Cluster {
         }
     }
 
-    /// Pings members that have not reported under the election's epoch, each at most once per tick.
+    /// Pings the members that have not reported their log positions since the election began. Each member is
+    /// pinged at most once per tick.
     fn ask_for_positions(
         &mut self,
         now_ms: u64,
@@ -356,7 +360,7 @@ impl Cluster {
     }
 
     /// Keeps enough learners (non-voting Raft members) in a large cluster, so that every other node has a
-    /// source from which to fetch the registry.
+    /// member from which to fetch the registry.
     fn choose_learners(&mut self, now_ms: u64, out: &mut Outputs) {
         if now_ms.saturating_sub(self.learners_checked_ms) < VOTERS_EVERY_MS {
             return;

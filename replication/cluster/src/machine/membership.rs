@@ -15,21 +15,21 @@ use crate::interface::{GroupPart, Outputs};
 use crate::registry::Registry;
 use crate::registry::change::Outcome;
 
-/// Whether `is_so` has been true for longer than `ms`. `since_ms` stores since when, and is cleared when the
-/// result is `true`.
+/// Whether `is_so` has been true for longer than `ms`. `since_ms` stores the time at which `is_so` became
+/// true, and is cleared when this function returns `true`.
 fn lasts(is_so: bool, since_ms: &mut Option<u64>, now_ms: u64, ms: u64) -> bool {
     *since_ms = since_ms.or(Some(now_ms)).filter(|_| is_so);
     since_ms.take_if(|since_ms| now_ms - *since_ms > ms).is_some()
 }
 
 impl Cluster {
-    /// Whether this node has no part in any metadata group, because founding one has failed.
+    /// Whether this node is in no metadata group, because its attempt to found one has failed.
     pub(super) fn has_no_group(&self) -> bool {
         self.membership.group == GroupPart::None && !self.joining.is_joining()
     }
 
-    /// Detects that this node is in no cluster. It waits for the node timeout first, because a node that
-    /// joins sees for a moment a registry without itself.
+    /// Detects that this node is in no cluster. The check waits for the node timeout first, because a node
+    /// that is joining briefly sees a registry that does not list it.
     pub(super) fn watch_membership(&mut self, now_ms: u64, out: &mut Outputs) {
         let is_free = !self.is_copy && !self.is_resetting();
         let timeout_ms = self.settings.node_timeout_ms;
@@ -45,7 +45,8 @@ impl Cluster {
                 out.actions.push(Action::Found);
             }
         }
-        // After a long absence no leader sends this node the registry any more.
+        // If the cluster has forgotten this node during a long absence, no leader sends it the registry any
+        // more. The only symptom is that the node hears no leader.
         let is_leaderless = is_free && self.membership.group == GroupPart::Leaderless;
         if lasts(is_leaderless, &mut self.membership.leaderless_since_ms, now_ms, timeout_ms)
             && self.membership.question.is_none()
@@ -61,7 +62,7 @@ impl Cluster {
         }
     }
 
-    /// This node is out of its cluster: it quarantines its data and founds another one.
+    /// Handles that this node has left its cluster: the node quarantines its data and founds a new cluster.
     pub(super) fn start_again(&mut self, out: &mut Outputs) {
         // A node that joins automatically (`cluster-auto-join`) does so as a new member, with a new id.
         let hard = self.note_reset_has_left() || self.settings.auto_join && !self.is_resetting();

@@ -74,11 +74,11 @@ pub struct Cluster {
     can_vote: bool,
     /// This node is about to stop, and must not be made a voter any more.
     is_stopping: bool,
-    /// When this core started. It does not know which leases an earlier start of this node granted, so it
-    /// assumes that the last one was granted at this time.
+    /// When this core started. The core does not know which leases this node granted before its restart, so
+    /// it assumes that the last lease was granted at this time.
     started_ms: Option<u64>,
-    /// Added to the clock to make the tokens of pings, so that answers to an earlier start of this node match
-    /// none of them.
+    /// Added to the clock to make the tokens of pings. So a pong that answers a ping from before this node's
+    /// restart matches no current token.
     token_base: u64,
     withheld: WithheldLeases,
     voter_change: VoterChange,
@@ -121,7 +121,7 @@ pub struct Cluster {
     /// Durable log positions of other nodes, saved before this node's restart. An entry is removed when that
     /// node is heard.
     remembered: BTreeMap<NodeId, SyncedLog>,
-    /// The furthest position up to which the voters remember this node's log to have been durable.
+    /// The furthest position up to which this node's log was once durable, according to the voters.
     had_synced: Option<SyncedLog>,
     /// The cluster's epoch when this node was about to become master with a salvaged log.
     salvaged_at: Option<Epoch>,
@@ -136,15 +136,16 @@ pub struct Cluster {
     welcoming: BTreeMap<NodeId, (Target, u64)>,
     /// This process runs on a copy of a running node's directory.
     is_copy: bool,
-    /// Since when the registry has had this node's current incarnation.
+    /// Since when the registry has recorded this node's current process start (incarnation).
     recorded_ms: Option<u64>,
-    /// Since when this node has delayed recording its start, and its shard's fence at that time.
+    /// Since when this node has delayed recording its process start in the registry, and its shard's fence
+    /// (the oldest epoch that members accept) at that time.
     unrecorded: Option<(u64, Epoch)>,
     reported_role: Option<(ShardId, Epoch, Role)>,
     reported_fence: Option<(ShardId, Epoch)>,
     reported_down: Option<Option<DownReason>>,
-    /// Start of the startup phase, in which not serving is normal. `None` afterwards: then not serving is
-    /// logged as a warning.
+    /// When the startup phase began. During that phase it is normal that the node does not serve. This is
+    /// `None` after the phase, when not serving is logged as a warning.
     starting_since_ms: Option<u64>,
     /// At the last check this node was the master of slots and had a lease.
     had_lease: bool,
@@ -239,8 +240,8 @@ impl Cluster {
         }
     }
 
-    /// Processes one input at the time `now_ms` (monotonic, never back) and returns everything that the
-    /// driver has to do about it.
+    /// Processes one input at the time `now_ms`, which must never decrease. Returns everything that the
+    /// driver has to do about the input.
     pub fn step(&mut self, now_ms: u64, input: Input) -> Outputs {
         let mut out = Outputs { wake_at_ms: now_ms + TICK_MS, ..Outputs::default() };
         if self.started_ms.is_none() {
@@ -304,7 +305,8 @@ impl Cluster {
             Input::Done(job, done) => self.on_done(now_ms, job, done, &mut out),
             Input::OwnRecord(myself) => {
                 if myself.incarnation != self.myself.incarnation {
-                    // The state of the previous incarnation does not apply to this one.
+                    // The state that was recorded for the previous process start (incarnation) does not apply
+                    // to the new one.
                     self.recorded_ms = None;
                     self.unrecorded = None;
                     self.reported_role = None;
@@ -348,7 +350,8 @@ impl Cluster {
 
     /// Until when this node may serve as master.
     pub fn lease_until_ms(&self, now_ms: u64) -> u64 {
-        // The successor of a node that is reset serves without waiting for the end of its lease.
+        // A node that is being reset must not use its lease, because its successor serves without waiting for
+        // that lease to expire.
         if self.is_copy || self.is_resetting() {
             return 0;
         }
@@ -382,7 +385,7 @@ impl Cluster {
         &self.registry
     }
 
-    /// The newest snapshot.
+    /// The newest snapshot of the cluster's state.
     pub fn view(&self) -> &Arc<View> {
         &self.view
     }
@@ -435,7 +438,8 @@ impl Cluster {
         self.refresh_view(now_ms, out);
     }
 
-    /// Tells the other voters of a suspicion at once, so that a majority is found as soon as there is one.
+    /// Tells the other voters at once that this node suspects a node, so that the failure is declared as soon
+    /// as a majority of the voters suspects that node.
     fn report_suspicion(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         if registry.voters.contains(&self.me) {
@@ -538,8 +542,8 @@ impl Cluster {
         }
     }
 
-    /// Whether the registry has this node's current incarnation. Until then the node is not master and serves
-    /// nothing.
+    /// Whether the registry has recorded this node's current process start (incarnation). Until it has, the
+    /// node is not master and serves nothing.
     fn start_is_recorded(&self) -> bool {
         let record = self.registry.nodes.get(&self.me);
         !self.is_copy && record.is_none_or(|record| record.incarnation == self.myself.incarnation)
@@ -625,8 +629,8 @@ impl Cluster {
         let down = {
             let down = self.lease.down_reason(&detector, &self.table, self.settings.require_full_coverage);
             if is_behind {
-                // After all nodes have restarted, the voters grant no leases until the registry has recorded
-                // their own starts.
+                // After all nodes have restarted, a voter grants no leases until the registry has recorded
+                // that voter's new process start. So do not count this time as time without a lease.
                 self.lease.wait_anew();
             }
             if self.is_copy {

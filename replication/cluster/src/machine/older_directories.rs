@@ -20,8 +20,8 @@ use crate::registry::change::Change;
 const COMPARE_LOGS_MS: u64 = 2000;
 
 impl Cluster {
-    /// What a voter has to remember through its own restart ([`crate::Input::Remembered`]): the durable log
-    /// position of each master that is the only member of its in-sync set.
+    /// The positions that a voter must save across its own restart ([`crate::Input::Remembered`]): the
+    /// durable log position of each master that is the only member of its in-sync set.
     pub fn to_remember(&self) -> BTreeMap<NodeId, SyncedLog> {
         let lone = self
             .registry
@@ -40,14 +40,16 @@ impl Cluster {
         if let Some(peer) = self.table.get_mut(header.sender) {
             peer.lacks_synced = peer.lacks_synced.max(self.remembered.remove(&header.sender));
         }
-        // Only before this node has a role: later its log may have been truncated or extended.
+        // Compare only before this node has taken a role, because afterwards its log may have been truncated
+        // or extended.
         if let (Some(end), Some(mine), None) = (header.remembers, self.positions, self.reported_role) {
             self.had_synced = self.had_synced.max(Some(SyncedLog { shard: mine.shard, end }));
         }
     }
 
-    /// Whether this node is in sync by the shard config, and its log lacks records that a voter remembers as
-    /// durable. A log that an operator gave up (`holdfast salvage`) reports no end and is exempt.
+    /// Whether the shard config lists this node as in sync, although its log lacks records that a voter
+    /// remembers as durable. A log that an operator has discarded with `holdfast salvage` reports no end
+    /// position, and is exempt.
     pub(super) fn is_older_than_remembered(&self) -> bool {
         let mine = self.positions.filter(|mine| !mine.is_salvaged());
         let lacks = mine.zip(self.had_synced).is_some_and(|(mine, synced)| mine.lacks(synced));
@@ -59,14 +61,14 @@ impl Cluster {
         lacks && self.settings.compares_logs && is_in_sync()
     }
 
-    /// Whether this node should delay recording its new incarnation. If it is a master and its directory is
-    /// outdated, an election has to begin first. The election saves the previous incarnation, so that the
-    /// newer directory is still accepted if it is put back (`ShardConfig::last_acknowledging_start`). The
-    /// delay is bounded: safety does not depend on it, and other nodes might be unable to reach this node
-    /// until its incarnation is recorded.
+    /// Whether this node should delay recording its new process start (incarnation) in the registry. If the
+    /// node is a master and its directory is outdated, an election has to begin first. The election saves the
+    /// previous incarnation, so that the newer directory is still accepted if an operator puts it back
+    /// (`ShardConfig::last_acknowledging_start`). The delay is limited, because safety does not depend on it,
+    /// and because other nodes might be unable to reach this node until its incarnation is recorded.
     ///
-    /// The registry may be as old as the directory. It may show an election that has ended, or show this node
-    /// as a replica although it has been promoted since.
+    /// This node's registry may be as outdated as its directory. The registry may show an election that has
+    /// ended, or show this node as a replica although it has been promoted since.
     pub(super) fn delays_own_start(&mut self, now_ms: u64, has_moved: bool, out: &mut Outputs) -> bool {
         let registry = self.registry.clone();
         let (Some((shard, shard_config)), Some(mine)) =
@@ -136,9 +138,10 @@ impl Cluster {
         is_noted
     }
 
-    /// Whether this restarted master's log is at least as long as the voters remember, and as those of the
-    /// other in-sync members. It is shorter only if the directory was replaced by an older one; then this
-    /// proposes an election. Members that do not answer are waited for only briefly.
+    /// Whether this restarted master's log is at least as long as the voters remember it to be, and at least
+    /// as long as the logs of the other in-sync members. The log is shorter only if the directory was
+    /// replaced by an older copy. In that case this function proposes an election. The master waits only
+    /// briefly for members that do not answer.
     pub(super) fn has_newest_log(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
         let registry = self.registry.clone();
         let since_ms = *self.recorded_ms.get_or_insert(now_ms);

@@ -96,8 +96,8 @@ impl Cluster {
         }
     }
 
-    /// Whether the sender is a member of this cluster, as far as this node knows, and the message is not from
-    /// an earlier start of it.
+    /// Whether the sender is a member of this cluster, as far as this node knows, and the message does not
+    /// come from a process that ran before the sender's latest restart.
     fn is_from_a_member(&self, header: &Header) -> bool {
         let recorded = self.registry.nodes.get(&header.sender).map(|record| record.incarnation);
         let reported = self.table.get(header.sender).and_then(|p| p.header.as_ref()).map(|h| h.incarnation);
@@ -251,9 +251,9 @@ impl Cluster {
         self.send(now_ms, Destination::Address(to), welcome, out);
     }
 
-    /// Whether this node can give up its cluster and join another one. The master of a replica set cannot,
-    /// even without keys: it may hold a job queue that is empty just now, and it also stores functions and
-    /// lock tokens.
+    /// Whether this node can leave its cluster and join another one. The master of a replica set cannot, even
+    /// if it has no keys. It may hold a job queue that happens to be empty at the moment, and it also stores
+    /// functions and lock tokens.
     pub(super) fn may_join(&self) -> bool {
         let has_slots = |(shard, _)| self.registry.slots.of_shard(shard).next().is_some();
         self.registry.nodes.len() == 1

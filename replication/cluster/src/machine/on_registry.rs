@@ -20,8 +20,8 @@ use crate::registry::shard_config::Pending;
 impl Cluster {
     pub(super) fn on_registry(&mut self, now_ms: u64, registry: Arc<Registry>, out: &mut Outputs) {
         let same_cluster = registry.cluster == self.registry.cluster;
-        // Accept a registry with the same version but different contents: it replaces one that was found to
-        // be wrong.
+        // Accept a registry with the same version but different contents, because it replaces a copy that was
+        // found to be wrong.
         let is_known = registry.version == self.registry.version
             && (Arc::ptr_eq(&registry, &self.registry) || registry == self.registry);
         // After a fork (two diverged histories), the metadata group's registry replaces this node's registry,
@@ -89,7 +89,8 @@ impl Cluster {
         self.report_withheld_leases(now_ms, out);
         self.ask_for_lease(now_ms, &before, out);
         if before.voters_version != registry.voters_version && registry.former_voters.contains(&self.me) {
-            // The metadata leader waits until most of the former voters know the new ones.
+            // Tell the metadata leader at once that this node knows the new voters, because the leader waits
+            // until most of the former voters know them.
             let leader = self.leader.filter(|leader| *leader != self.me && !registry.voters.contains(leader));
             for node in registry.other_voters(self.me).chain(leader) {
                 self.send_ping(now_ms, node, out);
@@ -100,15 +101,15 @@ impl Cluster {
         self.refresh_view(now_ms, out);
     }
 
-    /// Whether the registry has this node in the shard whose data it holds. A node that was reset and joins
-    /// its old cluster again reads the group's log from the beginning. There it finds its own earlier
-    /// removal, which it must not mistake for a new one.
+    /// Whether the registry lists this node in the shard whose data the node holds. A node that was reset and
+    /// joins its old cluster again reads the metadata group's log from the beginning. That log contains the
+    /// node's earlier removal, which the node must not mistake for a new one.
     pub(super) fn is_in_shard_of_its_data(&self) -> bool {
         let shard = self.registry.nodes.get(&self.me).map(|record| record.shard);
         shard.is_some() && shard == self.positions.map(|positions| positions.shard)
     }
 
-    /// For each shard that was given to a member out of sync, reports what may be lost.
+    /// Reports which writes may be lost, for each shard whose new master was not in the in-sync set.
     fn report_unclean_promotions(&self, before: &Registry, out: &mut Outputs) {
         let written = |node: NodeId| {
             let reported = self.table.get(node).and_then(|peer| peer.header.as_ref()?.positions);
@@ -127,8 +128,9 @@ impl Cluster {
         }
     }
 
-    /// Pings the voters at once when they may grant this master a new lease, so that it need not wait for its
-    /// next ping: its shard config has changed, or it begins to serve slots.
+    /// Pings the voters at once if they may now grant this master a new lease, so that the master need not
+    /// wait for its next regular ping. That is the case when its shard config has changed, or when it begins
+    /// to serve slots.
     fn ask_for_lease(&mut self, now_ms: u64, before: &Registry, out: &mut Outputs) {
         let registry = self.registry.clone();
         let mine = registry.shard_of(self.me).filter(|(_, shard_config)| shard_config.master == self.me);
@@ -143,7 +145,8 @@ impl Cluster {
         }
     }
 
-    /// Tells the driver which role this node has in its shard, and whether an election fences it.
+    /// Tells the driver which role this node has in its shard, and whether an election requires it to reject
+    /// the records of older epochs.
     pub(super) fn report_role(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         let Some((shard, shard_config)) = registry.shard_of(self.me) else { return };
@@ -153,13 +156,14 @@ impl Cluster {
             Role::Replica { master: shard_config.master }
         };
         let now = (shard, shard_config.epoch, role);
-        // A node takes its role only once its present start is recorded. A master then serves at the epoch
-        // that this record gave it. A replica waits too: its previous start may have reported positions for
-        // an election, and only a registry with the new start is sure to show every such election.
+        // A node takes its role only once the registry has recorded its current process start. A master then
+        // serves at the epoch that it was given when the start was recorded. A replica waits too. Before its
+        // restart it may have reported log positions for an election, and only a registry that contains the
+        // new start is sure to show every such election.
         //
-        // A node does not become master during an election. The election relies on the node's report of where
-        // its log ends, and that it serves nothing. It may also have reported that the end of its log is
-        // missing.
+        // A node does not become master during an election, because the election relies on the node's report
+        // of where its log ends, and that it serves nothing. The node may also have reported that the end of
+        // its log is missing.
         //
         // A master deletes expired keys, so it has to know the cluster's time first.
         let is_electing = matches!(shard_config.pending, Some(Pending::Election { .. }));

@@ -61,7 +61,8 @@ impl Cluster {
         self.proposed_for.extend(ticket.map(|ticket| (job, ticket)));
     }
 
-    /// Passes a job's result to the part that started it. That part may no longer be waiting.
+    /// Passes a job's result to the component that started the job. That component may no longer be waiting
+    /// for the result.
     pub(super) fn on_done(&mut self, now_ms: u64, job: Job, done: Done, out: &mut Outputs) {
         let is_this = |waited: &mut Job| *waited == job;
         if let (Some(ticket), Done::Decided(decided)) = (self.proposed_for.remove(&job), &done) {
@@ -70,7 +71,8 @@ impl Cluster {
             // The outcome needs no handling here, because the registry shows it.
         } else if self.diagnosis.echo_job.take_if(is_this).is_some() {
             self.on_echo_done(now_ms, &done);
-            // A replica that stops may be waiting for this echo.
+            // A replica that is shutting down may be waiting to be dropped from the in-sync set, which
+            // depends on the result of this echo (a test of the link).
             self.keep_in_sync_set(now_ms, out);
         } else if self.diagnosis.replica_echo_job.take_if(is_this).is_some() {
             self.on_replica_echo_done(now_ms, &done);

@@ -21,9 +21,9 @@ use crate::registry::change::{Change, Refusal};
 use crate::registry::shard_config::Pending;
 
 impl Cluster {
-    /// Whether the view is still correct about which members are overdue with a pong. FAILOVER uses this to
-    /// choose among the replicas. And while a member is overdue, a replica set does not confirm queue jobs on
-    /// the basis of elapsed time.
+    /// Whether the published view still shows correctly which members are late in answering a ping. This has
+    /// two uses. FAILOVER chooses among the replicas by it. And while a member is late, a replica set does
+    /// not treat queue jobs as confirmed merely because enough time has passed.
     pub(super) fn view_shows_overdue_members(&self, now_ms: u64) -> bool {
         let registry = &self.registry;
         let view = &self.view;
@@ -42,14 +42,16 @@ impl Cluster {
         let registry = self.registry.clone();
         let Some((shard, shard_config)) = registry.shard_of(self.me) else { return };
         let Some(Pending::Election { epoch, .. }) = shard_config.pending else { return };
-        // Two events are reported without delay: that this node is fenced, and later that its whole log is
-        // durable. A member that will be the only one in sync cannot win before the second report.
+        // Two events are reported without delay: that this node has stopped accepting the old master's
+        // records, and later that its whole log is durable. A member that will be the only one in sync cannot
+        // win the election before the second report.
         let progress =
             |at: LogReport| (at.fence >= epoch, at.fence >= epoch && at.durable_lsn >= at.written.lsn);
         let is_news =
             positions.shard == shard && before.map(progress).unwrap_or_default() < progress(positions);
         if is_news {
-            // The metadata leader needs to know at once, and so does any voter, which may be the next leader.
+            // The metadata leader needs the report at once. So does every voter, because it may be the next
+            // leader.
             let leader = self.leader.filter(|leader| *leader != self.me && !registry.voters.contains(leader));
             for node in registry.other_voters(self.me).chain(leader) {
                 self.send_ping(now_ms, node, out);
@@ -235,9 +237,10 @@ impl Cluster {
         }
     }
 
-    /// This node's positions as it reports them to others. Stream downtime counts only until the master fell
-    /// silent, so a long election makes no replica too stale to win. A node that is cut off from most voters
-    /// would get no lease, so it reports that it cannot write.
+    /// This node's log positions as it reports them to other nodes. The downtime of the replication stream
+    /// counts only up to the time when the master fell silent, so that a long election does not make a
+    /// replica too stale to win. A node that is cut off from most voters would get no lease, so it reports
+    /// that it cannot write.
     pub(super) fn my_positions(&self, now_ms: u64) -> Option<LogReport> {
         let mut positions = self.positions?;
         positions.can_write &= !self.is_cut_off(now_ms);

@@ -15,8 +15,9 @@ impl Cluster {
         let mut header = self.header(now_ms);
         header.clocks = self.time.for_pong(asking.ping_token);
         header.remembers = self.table.get(node).and_then(|peer| Some(peer.lacks_synced?.end));
-        // Grant only once the registry has this incarnation. Such a registry is newer than any that this
-        // voter had before its restart, so it shows every election that the voter knew of then.
+        // Grant a lease only once the registry has recorded this voter's current process start. Such a
+        // registry is newer than any registry that this voter had before its restart, so it shows every
+        // election that the voter knew of then.
         let may_vote = self.registry.voters.contains(&self.me) && self.start_is_recorded();
         header.confirms_users =
             Some(asking.ping_token).filter(|_| may_vote && self.users_lease.may_confirm(asking));
@@ -30,7 +31,8 @@ impl Cluster {
         out.send.push(Send { to: Destination::Node(node), message: Message { header, body } });
     }
 
-    /// Records what a voter's pong grants and confirms. Both leases run from when the answered ping was sent.
+    /// Records the leases that a voter's pong grants: the lease to serve as master, and the lease to use this
+    /// node's ACL users. Both leases begin at the time when the answered ping was sent.
     pub(super) fn on_grants(&mut self, now_ms: u64, pong: &Header) {
         let [granted_ms, confirmed_ms] =
             [pong.grants, pong.confirms_users].map(|token| self.ping_sent_ms(now_ms, token?));
@@ -40,7 +42,8 @@ impl Cluster {
         }
     }
 
-    /// When the ping with this token was sent; `None` if an earlier start of this node sent it.
+    /// When the ping with this token was sent. Returns `None` if this node sent the ping before its latest
+    /// restart.
     pub(super) fn ping_sent_ms(&self, now_ms: u64, token: u64) -> Option<u64> {
         let sent_ms = token.wrapping_sub(self.token_base);
         (self.started_ms?..=now_ms).contains(&sent_ms).then_some(sent_ms)

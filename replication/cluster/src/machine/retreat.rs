@@ -14,8 +14,8 @@ use crate::interface::events::{Culprit, Event};
 use crate::registry::change::Change;
 use crate::registry::shard_config::ShardConfig;
 
-/// A successor must have been heard within this time. Replicas answer the pings that renew a lease, or send
-/// their own, several times a second.
+/// A replica can be the successor only if it was heard within this time. A healthy replica is heard several
+/// times a second, because it answers the pings that renew the master's lease, or sends its own pings.
 const SUCCESSOR_HEARD_MS: u64 = 1000;
 
 impl Cluster {
@@ -71,8 +71,8 @@ impl Cluster {
         }
     }
 
-    /// Proposes an election of an in-sync replica. That replica has every acknowledged write already, so the
-    /// election needs nothing more of this node.
+    /// Proposes an election with an in-sync replica as the candidate. That replica already holds every
+    /// acknowledged write, so the election can finish without this node.
     fn step_down(&mut self, now_ms: u64, shard: ShardId, shard_config: &ShardConfig, out: &mut Outputs) {
         let is_stalled = self.diagnosis.delays.all_stalled_ms() > self.settings.replica_lag_max_ms;
         let successor = |node| -> Option<LogReport> {
@@ -99,7 +99,8 @@ impl Cluster {
         let Some(leader) = self.leader.filter(|leader| *leader != self.me) else { return false };
         let may_want =
             self.is_master_of_several_with(leader) || self.diagnosis.relieves_leader == Some(leader);
-        // The present leader may reach a voter that this node does not.
+        // Do not take over unless this node reaches all live voters, because the current leader may reach a
+        // voter that this node does not.
         let reaches = |voter| matches!(self.table.health(voter), Health::Fine | Health::Failed);
         may_want
             && self.can_vote
@@ -130,9 +131,9 @@ impl Cluster {
         });
     }
 
-    /// Whether `node` reports that it would be a poor master, or another node on its machine does. Only a
-    /// master notices a bad link, but the link is shared by the whole machine. If all voters have the same
-    /// `cluster-zone`, that says nothing about machines.
+    /// Whether `node`, or another node on its machine, reports that it would be a poor master. The other
+    /// nodes count because only a master notices a bad network link, although the whole machine shares that
+    /// link. If all voters have the same `cluster-zone`, the zone does not show which nodes share a machine.
     fn is_on_sick_machine(&self, now_ms: u64, node: NodeId) -> bool {
         let reports_stalls = |node| {
             if node == self.me {

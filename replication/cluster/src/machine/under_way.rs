@@ -35,9 +35,11 @@ pub enum Goal {
 pub enum Stage {
     /// Waits for the time of the next attempt.
     Pause { until_ms: u64 },
-    /// Waits for the slots to close. `is_master` is this node's role before that.
+    /// Waits until the slots are closed to commands. `is_master` says whether this node was master before the
+    /// slots were closed.
     ClosingSlots { is_master: bool },
-    /// Waits for the answer of `asked`. `others` may have the data, too.
+    /// Waits for the node `asked` to answer on a new connection. `others` are further nodes that may hold the
+    /// data.
     Probing { asked: NodeId, others: Vec<NodeId> },
     /// Waits until the metadata group no longer needs the vote of the leaving node.
     MovingVote,
@@ -47,13 +49,14 @@ pub enum Stage {
     PassingVote,
     /// Waits for the outcome of the removal.
     Removing,
-    /// Asks whether this node was forgotten without knowing it. If not, the reset ends with this error.
+    /// Asks other members whether the cluster has already forgotten this node. If it has not, the reset ends
+    /// with this error.
     AskingWhetherForgotten(AdminError),
     /// Waits until this node has founded a cluster of its own.
     StartingAgain,
 }
 
-/// One departure under way.
+/// A departure in progress: a node is leaving its cluster, its shard, the in-sync set or the voters.
 #[derive(Debug)]
 pub struct Departure {
     pub goal: Goal,
@@ -63,7 +66,8 @@ pub struct Departure {
     pub stage: Stage,
     /// The driver's job that the departure waits for.
     pub job: Option<Job>,
-    /// The change that removes this node in a reset. It expects the shard config from before the checks.
+    /// The change that removes this node in a reset. The change takes effect only if the shard config is
+    /// still the same as before the checks.
     pub removal: Option<Change>,
     /// `removal` was proposed, and may still take effect.
     pub is_undecided: bool,
@@ -72,7 +76,7 @@ pub struct Departure {
 /// Whether the core has asked the driver to close the slots.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ClosedSlots {
-    /// `Work::CloseSlots` was requested, and `Action::OpenSlots` has not been since.
+    /// `Work::CloseSlots` was requested, and `Action::OpenSlots` has not been requested since.
     pub is_requested: bool,
     pub to_join: ToJoin,
 }
@@ -118,8 +122,8 @@ pub struct InSyncSet {
     pub proposal: Option<Job>,
     /// When this node last was the master of slots without a lease.
     pub without_lease_ms: u64,
-    /// The time that this master has spent without a lease, capped at `last-replica-wait`, minus the time for
-    /// which it has had a lease again.
+    /// Grows while this master has no lease, up to `last-replica-wait`, and shrinks at the same rate while it
+    /// has a lease again.
     pub outage_ms: u64,
     /// When `outage_ms` was updated.
     pub checked_ms: u64,
@@ -132,9 +136,9 @@ pub struct Diagnosis {
     pub delays: CommitDelays,
     pub echoes: Echoes,
     pub link_load: LinkLoad,
-    /// The driver's job for the running echo.
+    /// The driver's job for the running echo (a test of this node's network link).
     pub echo_job: Option<Job>,
-    /// The echoes to the replicas of the in-sync set.
+    /// The echoes (tests of the network path) to the replicas of the in-sync set.
     pub replica_echoes: Echoes,
     /// The driver's job for the running echo to a replica.
     pub replica_echo_job: Option<Job>,

@@ -1,5 +1,5 @@
-//! Answers requests that change the ACL users, and renews this node's users lease. The rules are in
-//! [`crate::machine::users_lease`].
+//! Answers requests that change the ACL users, and renews this node's users lease, which is its time-limited
+//! permission to use its copy of the ACL users. The rules are in [`crate::machine::users_lease`].
 
 use alloc::collections::BTreeSet;
 

@@ -27,7 +27,8 @@ use crate::interface::requests::Ticket;
 use crate::registry::Registry;
 use crate::registry::durations::expired_after_ms;
 
-/// A node that lacks a confirmation, or waits for other nodes, pings this often at least.
+/// The longest interval between pings while a node lacks the voters' confirmation of its ACL users, or waits
+/// for other nodes to apply a change of the users.
 const ASK_AGAIN_MS: u64 = 200;
 /// The first pause between pings while waiting for other nodes. It doubles each time.
 const FIRST_PAUSE_MS: u64 = 4;
@@ -39,7 +40,7 @@ pub struct UsersLease {
     until_ms: u64,
     /// Another node has shown that the cluster has ACL users, which this node's registry may lack.
     has_heard_of_users: bool,
-    /// A node gets a confirmation only if its registry has at least this version.
+    /// This voter confirms another node's ACL users only if that node's registry has at least this version.
     needed_version: u64,
     /// Until this time other nodes may hold a users lease from the former voters, or one based on a former
     /// node timeout.
@@ -50,7 +51,8 @@ pub struct UsersLease {
 }
 
 impl UsersLease {
-    /// The state after a start or after joining another cluster. Earlier confirmations are unknown.
+    /// Creates the state after a start, or after joining another cluster. The node does not know which
+    /// confirmations it has given before.
     pub fn new(detector: &Detector<'_>) -> Self {
         let former_until_ms = detector.now_ms + expired_after_ms(detector.timeout_ms);
         Self { needed_version: detector.registry.version, former_until_ms, ..Self::default() }
@@ -84,8 +86,9 @@ impl UsersLease {
         self.has_heard_of_users |= header.users_version > 0;
     }
 
-    /// Extends the lease from the voters' latest confirmations. Call it only once this node's incarnation is
-    /// recorded: before that, its registry may be older than one that it reported before the restart.
+    /// Extends the users lease from the voters' latest confirmations. Call this only once the registry has
+    /// recorded this node's current process start. Before that, the node's registry may be older than one
+    /// that it reported before the restart.
     pub fn renew(&mut self, detector: &Detector<'_>, table: &NodeTable) {
         let of_voter = |voter: NodeId| {
             if voter == detector.me { Some(detector.now_ms) } else { table.get(voter)?.users_confirmed_ms }
@@ -96,7 +99,8 @@ impl UsersLease {
         self.until_ms = self.until_ms.max(since_ms.map_or(0, |since_ms| since_ms + detector.timeout_ms));
     }
 
-    /// Until when this node may rely on its users; `u64::MAX` while the cluster is not known to have any.
+    /// Until when this node may treat its ACL users as current. Returns `u64::MAX` while the cluster is not
+    /// known to have stored users.
     pub fn until_ms(&self, registry: &Registry) -> u64 {
         if self.has_heard_of_users || registry.users.version > 0 { self.until_ms } else { u64::MAX }
     }
@@ -116,7 +120,7 @@ impl UsersLease {
     }
 }
 
-/// The results of `of_voter` for all voters that have one, ascending.
+/// Calls `of_voter` for each voter, and returns the results that are not `None`, in ascending order.
 fn sorted_of_voters(registry: &Registry, of_voter: impl Fn(NodeId) -> Option<u64>) -> Vec<u64> {
     let mut times: Vec<u64> = registry.voters.iter().copied().filter_map(of_voter).collect();
     times.sort_unstable();

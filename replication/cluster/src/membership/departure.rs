@@ -16,15 +16,16 @@ pub fn shard_config_of_copy(registry: &Registry, node: NodeId) -> Option<&ShardC
     counts.then_some(shard_config)
 }
 
-/// Whether a member has reported under the shard's present epoch that it has all data. Older reports are
-/// ignored, because a master's restart begins a new epoch and may have cost it the tail of its log. In that
-/// case it does not act as master, and an election finds the member with the longer log.
+/// Whether a member has reported in the shard's current epoch that it holds all data. Reports from older
+/// epochs are ignored, because a master's restart begins a new epoch, and the master may have lost the end of
+/// its log in the restart. In that case it does not act as master, and an election finds the member with the
+/// longer log.
 pub fn has_everything(reported: Option<LogReport>, shard_config: &ShardConfig) -> bool {
     reported.is_some_and(|at| at.whole && at.trusted && at.fence >= shard_config.epoch)
 }
 
-/// Whether `node` is a replica in the in-sync set. Only its master may propose to drop it, because a master
-/// that is left alone in the set must first have every acknowledged write on its disk.
+/// Whether `node` is a replica in the in-sync set. Only the replica's master may propose to drop it, because
+/// a master that is left alone in the set must first have every acknowledged write on its own disk.
 pub fn is_replica_in_sync(registry: &Registry, node: NodeId) -> bool {
     registry
         .shard_of(node)

@@ -20,7 +20,7 @@ const MEET_MS_MIN: u64 = 50_000;
 const REPEAT_MEET_MS: u64 = 500;
 /// Pause before retrying to join the cluster that has admitted this node.
 const JOIN_AGAIN_MS: u64 = 1000;
-/// How many nodes a welcome names at most.
+/// The maximum number of members that a Welcome message lists for the new node to contact.
 const SEEDS_MAX: usize = 16;
 
 /// A node to meet.
@@ -41,7 +41,7 @@ struct Meeting {
     sent_ms: Option<(u64, u64)>,
     /// Why the last attempt to connect failed.
     last_error: Option<String>,
-    /// `cluster-auto-join` has begun this meeting, and begins another one if this one fails.
+    /// `cluster-auto-join` has begun this meeting, and will begin another one if this one fails.
     is_automatic: bool,
 }
 
@@ -64,7 +64,7 @@ struct Admission {
     since_ms: u64,
 }
 
-/// The meetings that this node has under way.
+/// The CLUSTER MEET handshakes ("meetings") that this node has in progress.
 #[derive(Clone, Debug, Default)]
 pub struct Joining {
     meetings: Vec<Meeting>,
@@ -81,11 +81,12 @@ pub enum Verdict {
     Welcome,
     /// The sender can join: propose it as a member.
     Admit,
-    /// This node can join the sender's cluster: send it a Meet, which asks to be admitted.
+    /// This node can join the sender's cluster: send the sender a Meet, which asks it to admit this node.
     AskBack,
     /// Neither node can join the other's cluster.
     Refuse,
-    /// Say nothing now. The sender will ask again, or an answer to this node's own Meet is under way.
+    /// Do not answer now. Either the sender will ask again, or the answer to this node's own Meet is still to
+    /// come.
     Ignore,
 }
 
@@ -103,7 +104,8 @@ impl Joining {
         }
     }
 
-    /// Begins to meet a seed that has a vacancy, unless this node is meeting another node or joining.
+    /// Begins a MEET with a seed node whose cluster has a place for this node, unless this node is already
+    /// meeting another node or joining.
     pub fn apply_at(&mut self, target: Target, token: u64) {
         if !self.has_meetings() && !self.is_joining() {
             self.meetings.push(Meeting {
@@ -157,8 +159,8 @@ impl Joining {
         Some((new.cluster, new.seeds.clone()))
     }
 
-    /// The nodes to which a Meet is due now, with the tokens. A node that could itself join another cluster
-    /// asks one node at a time: two clusters must not both admit it.
+    /// The nodes to which a Meet should be sent now, each with its token. A node that could itself join
+    /// another cluster asks only one node at a time, so that it is not admitted by two clusters.
     pub fn due(&mut self, now_ms: u64, i_may_join: bool) -> Vec<(Target, u64)> {
         if self.is_joining() {
             return Vec::new();
@@ -207,16 +209,17 @@ impl Joining {
         None
     }
 
-    /// Notes that this node is now in `cluster`: the one that admitted it, or one of its own after a reset.
-    /// In the second case, returns the meeting that has failed.
+    /// Notes that this node is now in `cluster`. That is either the cluster that admitted it, or a new
+    /// cluster of its own after a reset. In the second case, returns the target of the meeting that has
+    /// failed.
     pub fn on_new_cluster(&mut self, cluster: ClusterId) -> Option<Target> {
         self.joining = None;
         self.admission.take_if(|admission| admission.cluster != cluster).map(|admission| admission.target)
     }
 
     /// Ends the meetings with nodes that have just become members, and the meeting by which this node has
-    /// joined. Returns their targets. A node that was already a member is still asked: its registry address
-    /// may belong to another node by now.
+    /// joined. Returns their targets. A meeting with a node that was already a member continues, because the
+    /// address in the registry may belong to another node by now.
     pub fn follow(&mut self, before: &Registry, registry: &Registry, me: NodeId) -> Vec<Target> {
         let has_joined = |t: &Target| {
             let mut joined = registry.nodes.values().filter(|node| !before.nodes.contains_key(&node.id));
@@ -260,8 +263,8 @@ impl Joining {
         }
     }
 
-    /// The sender's cluster has admitted this node. Returns whether this node joins it: only if it asked with
-    /// this token, and only once.
+    /// Notes that the sender's cluster has admitted this node. Returns whether this node joins that cluster.
+    /// It joins only if it has asked with this token, and only on the first such answer.
     pub fn on_welcome(
         &mut self,
         now_ms: u64,

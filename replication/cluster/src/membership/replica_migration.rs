@@ -10,7 +10,8 @@ use holdfast_ids::NodeId;
 use crate::registry::Registry;
 use crate::registry::shard_config::ShardConfig;
 
-/// How long a master must have been without a replica. A replica that only restarts is back by then.
+/// How long a master must have been without a replica before another replica moves to it. A replica that is
+/// merely restarting is back within this time.
 pub const WITHOUT_REPLICA_MS: u64 = 10_000;
 
 /// What a replica remembers from one call to the next.

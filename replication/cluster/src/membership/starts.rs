@@ -31,7 +31,7 @@ pub enum Verdict {
     /// Another process of the node is running, so the connecting process runs on a copy of the node's
     /// directory.
     Copy {
-        /// The address of the running start.
+        /// The address of the node's process that is already running.
         at: String,
     },
     /// The directory is older than the node's last recorded start.
@@ -44,7 +44,7 @@ pub enum Verdict {
 /// What a member knows about the current start (process run) of another node.
 #[derive(Clone, Debug)]
 pub struct KnownStart {
-    /// The node as the registry has it.
+    /// The node's record in the registry.
     record: NodeRecord,
     /// The start (process run) that this member accepts as being the node.
     present: Incarnation,
@@ -75,7 +75,8 @@ impl KnownStart {
         }
     }
 
-    /// Applies the node's record. A newly recorded start becomes the accepted one.
+    /// Updates this entry from the node's record in the registry. If the record contains a new process start,
+    /// that start becomes the accepted one.
     pub fn follow(&mut self, record: &NodeRecord, now_ms: u64) {
         let has_changed = self.record.incarnation != record.incarnation;
         if self.record != *record {
@@ -92,8 +93,8 @@ impl KnownStart {
         self.present == start
     }
 
-    /// Notes a message of the present start. Other members' reports of the node are ignored: they may refer
-    /// to a different start.
+    /// Notes a message from the accepted process of the node. Other members' reports about the node are
+    /// ignored, because they may refer to a different process with the same id.
     pub fn note_heard(&mut self, at_ms: u64) {
         self.heard_ms = self.heard_ms.max(at_ms);
     }
@@ -103,17 +104,18 @@ impl KnownStart {
         self.refused_ms = Some(now_ms);
     }
 
-    /// Whether this member should probe the present start now, because another start claims to be the node.
-    /// Gossip alone may not contact a node for a long time while others report it alive.
+    /// Whether this member should probe the accepted process now, because another process claims to be the
+    /// same node. Gossip alone might not contact the node for a long time, as long as other members report
+    /// that it is alive.
     pub fn is_in_doubt(&self, now_ms: u64, timeout_ms: u64) -> bool {
         self.asking.is_some_and(|(_, since_ms)| now_ms.saturating_sub(since_ms) <= 2 * timeout_ms)
             && now_ms.saturating_sub(self.heard_ms) > timeout_ms / 4
     }
 
-    /// Decides whether the process at address `place` is the node. A new start at the address of the accepted
-    /// start (`present`) is a restart, because only one process can bind the port. A start at another address
-    /// has to wait until `present` is known to have ended. If `present` is heard meanwhile, the new start is
-    /// a copy.
+    /// Decides whether the process at address `place` is the node. A new process at the address of the
+    /// accepted process (`present`) is a restart, because only one process can bind the port. A process at
+    /// another address has to wait until `present` is known to have ended. If `present` is heard meanwhile,
+    /// the new process runs on a copy of the node's directory.
     pub fn judge(&mut self, claim: &StartClaim, place: &Target, now_ms: u64, timeout_ms: u64) -> Verdict {
         let address = &self.record.address;
         let is_recorded = !self.has_moved && place.bus_port == address.bus_port && place.ip == address.ip;

@@ -47,7 +47,7 @@ pub struct Expected {
     pub generation: u64,
 }
 
-/// One change of the registry, as the metadata group's log has it.
+/// One change of the registry, as it is stored in the metadata group's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
     /// The first change of every cluster: `node` founds it as its only member, its only voter, and the master
@@ -77,14 +77,15 @@ pub enum Change {
         by: NodeId,
     },
     /// Removes a node from the cluster unconditionally, even if the change is committed long after it was
-    /// proposed. A replica takes its place; without one its slots become unassigned.
+    /// proposed. If the node is a master, one of its replicas takes its place. If it has no replica, its
+    /// slots become unassigned.
     ResetNode {
         /// The node that leaves; it holds no keys.
         node: NodeId,
     },
-    /// CLUSTER RESET: as [`Self::ResetNode`], but only while the shard config of the node's shard is as it
-    /// was when the node had closed its slots. So the node can tell when the proposal can no longer take
-    /// effect, and it acknowledges no writes until then.
+    /// CLUSTER RESET: like [`Self::ResetNode`], but takes effect only if the node's shard config has not
+    /// changed since the node closed its slots to commands. This lets the node tell when the proposal can no
+    /// longer take effect. The node acknowledges no writes until then.
     LeaveCluster {
         /// The node that leaves; it holds no keys, or it is a replica.
         node: NodeId,
@@ -102,11 +103,12 @@ pub enum Change {
         address: NodeAddress,
         /// Its present zone.
         zone: Zone,
-        /// The node's current incarnation. It must be the recorded incarnation or descend from it.
+        /// The number of the node's current process start. It must be the recorded start, or a later start on
+        /// the same data directory.
         incarnation: Incarnation,
         /// Its present `cluster-replica-no-failover`.
         no_failover: bool,
-        /// The earlier incarnations of its data directory ([`crate::StartClaim::follows`]).
+        /// The earlier process starts on the node's data directory ([`crate::StartClaim::follows`]).
         follows: Vec<Incarnation>,
     },
     /// CLUSTER ADDSLOTS, ADDSLOTSRANGE: assigns all of the slots or none.
@@ -121,10 +123,10 @@ pub enum Change {
         /// Slots that have an owner.
         slots: Vec<SlotRange>,
     },
-    /// Slots go from a source shard to a target shard that has all of their data. Applies only while both
-    /// shards' configs are as they were when their masters agreed. So a master that started again or was
-    /// replaced voids the migration: only the former process knew that it had closed the slots, or that it
-    /// had their data.
+    /// Moves slots from a source shard to a target shard that has received all of their data. The change
+    /// takes effect only if neither shard's config has changed since the two masters agreed. So the migration
+    /// fails if one of the masters has restarted or was replaced. This is necessary because only the former
+    /// process knew that it had closed the slots, or that it held their data.
     MoveSlots {
         /// The slots; all of them move or none.
         slots: Vec<SlotRange>,
@@ -151,8 +153,8 @@ pub enum Change {
         /// The node holds no keys. This matters only for a master; a replica's copy is dropped.
         node_is_empty: bool,
     },
-    /// Begins an election, which fences the shard's epoch. The outcome names the new epoch, at which the
-    /// members report their positions.
+    /// Begins an election, after which the members reject records of the shard's current epoch. The outcome
+    /// names the new epoch, at which the members report their log positions.
     BeginElection {
         /// The shard.
         shard: ShardId,
@@ -170,7 +172,7 @@ pub enum Change {
         /// The new master.
         master: NodeId,
     },
-    /// CLUSTER FAILOVER: asks the master to hold writes until `to` has caught up or the handover is aborted.
+    /// CLUSTER FAILOVER: asks the master to pause writes until `to` has caught up or the handover is aborted.
     BeginHandover {
         /// The shard.
         shard: ShardId,
@@ -179,15 +181,15 @@ pub enum Change {
         /// The replica that takes over.
         to: NodeId,
     },
-    /// Cancels a handover that took too long. The old master lets writes go on once this is committed.
+    /// Cancels a handover that took too long. The old master resumes writes once this change is committed.
     AbortHandover {
         /// The shard.
         shard: ShardId,
         /// The shard config as the proposer saw it; `pending` names the handover.
         expected: Expected,
     },
-    /// Replaces the in-sync set by a smaller or larger one, or by the same one, which voids earlier proposals
-    /// about it.
+    /// Replaces the in-sync set by a smaller or larger one. Setting the same set again invalidates earlier
+    /// proposals about the set.
     SetInSync {
         /// The shard.
         shard: ShardId,
@@ -281,15 +283,15 @@ pub enum Change {
         /// The new epoch of the node's shard.
         epoch: Epoch,
     },
-    /// Gives a shard an epoch above one that a member has used already.
+    /// Raises a shard's epoch above an epoch that one of its members has already used.
     SkipEpochs {
         /// The shard.
         shard: ShardId,
-        /// The member's epoch.
+        /// The epoch that the member has already used.
         above: Epoch,
     },
-    /// Records that a shard continues with a salvaged log, and so may have lost writes. Raises
-    /// [`Registry::token_base`](crate::Registry::token_base).
+    /// Records that a shard continues with a log that `holdfast salvage` has rescued, and so may have lost
+    /// writes. Raises [`Registry::token_base`](crate::Registry::token_base).
     NoteLoss {
         /// Nothing changes if a loss has been noted after this epoch.
         after: Epoch,
@@ -303,20 +305,21 @@ pub enum Change {
     ReportLogins {
         /// The member.
         node: NodeId,
-        /// Their hashes.
+        /// The hashes of the passwords, for each user.
         logins: super::passwords::Logins,
     },
-    /// Takes over the record of passwords of the lone node from which the cluster has grown.
+    /// When a lone node grows into a cluster, copies that node's record of valid and retired passwords into
+    /// the registry.
     InheritPasswords(alloc::sync::Arc<super::passwords::Passwords>),
     /// Marks the cluster as superseded because it was recovered elsewhere, or removes that mark.
     SetSuccessor {
-        /// The successor that the proposer saw. The change has no effect unless the registry still has this
-        /// value.
+        /// The successor (the cluster that has replaced this one) that the proposer saw. The change has no
+        /// effect unless the registry still has this value.
         from: Option<super::relatives::Successor>,
         /// The successor that the registry should have from now on.
         to: Option<super::relatives::Successor>,
     },
-    /// A master reports its role in a pair of clusters.
+    /// A master reports this cluster's role in a pair of a source cluster and its standby.
     SetPairRole {
         /// The reported role. The change has no effect if the registry already has a later role.
         role: super::relatives::PairRole,
@@ -336,13 +339,13 @@ pub enum Change {
         /// The node.
         node: NodeId,
     },
-    /// A change that exists only in the later version that tests simulate. It has no effect, except that it
-    /// counts as a change.
+    /// A change that exists only in the future holdfast version that upgrade tests simulate. It has no
+    /// effect, except that it counts as a change.
     Played {
         /// [`FormatLevel::PLAYED`].
         level: FormatLevel,
     },
-    /// Finishes an upgrade. Proposed once every member has said that it knows the level.
+    /// Finishes an upgrade. Proposed once every member has reported that it supports the new format level.
     RaiseFormatLevel {
         /// The new format level. A level below the current one changes nothing.
         level: FormatLevel,
@@ -377,8 +380,8 @@ pub enum Outcome {
         /// Claimed slots that the node did not get, because other shards own them.
         dropped: Vec<SlotRange>,
     },
-    /// The change took effect at this epoch: that of an election or handover that began or ended, or the one
-    /// that was set.
+    /// The change took effect. The value is the epoch of the election or handover that began or ended, or the
+    /// epoch that was set.
     Epoch(Epoch),
     /// The change was refused, and the registry is as before.
     Refused(Refusal),
@@ -428,7 +431,8 @@ pub enum Refusal {
     ReplicateReplica,
     /// CLUSTER REPLICATE given to a master that has keys or slots.
     ReplicatorNotEmpty,
-    /// A node reported an incarnation that does not descend from the recorded one.
+    /// A node reported a process start (incarnation) that is not a later start on the same directory as the
+    /// recorded one.
     StaleIncarnation {
         /// The recorded incarnation.
         recorded: Incarnation,
@@ -437,7 +441,7 @@ pub enum Refusal {
     ShardConfigChanged {
         /// The shard.
         shard: ShardId,
-        /// What the shard config has now.
+        /// The current values of the shard config.
         now: Expected,
     },
     /// An election or handover is under way in the shard.

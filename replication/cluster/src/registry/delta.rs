@@ -20,7 +20,7 @@ pub struct RegistryDelta {
     /// The base version of this delta; 0: `changed` is the whole registry.
     pub since: u64,
     /// The newest registry, reduced to the nodes (with their reported durations), shards and slots that have
-    /// changed since. It includes the users' rules only if one of them has changed.
+    /// changed since the version `since`. It includes the users' rules only if one of them has changed.
     pub changed: Registry,
     /// Nodes that have left the cluster.
     pub removed_nodes: BTreeSet<NodeId>,
@@ -81,8 +81,8 @@ impl RegistryDelta {
     }
 }
 
-/// What changed between two consecutive registries of the history. Records that were added and removed within
-/// the step are missing.
+/// What changed between two consecutive registries of the history. A record that was both added and removed
+/// between the two registries is not listed.
 #[derive(Clone, Debug)]
 struct Step {
     from: u64,

@@ -19,7 +19,7 @@ use holdfast_ids::NodeId;
 /// long.
 const LEASE_TENTHS: u64 = 8;
 
-/// The two durations, as a node is configured or as the cluster uses them.
+/// The node timeout and the lease time, either as configured on one node or as used by the whole cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Durations {
     /// `cluster-node-timeout`: a node that is silent for longer is suspected.
@@ -51,7 +51,7 @@ pub fn expired_after_ms(lease_ms: u64) -> u64 {
     lease_ms + lease_ms.div_ceil(8)
 }
 
-/// The registry's record of the two durations.
+/// The registry's record of the node timeout and the lease time.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ClusterDurations {
     /// What each member is configured with; members that have not reported yet are missing.
@@ -77,16 +77,18 @@ impl ClusterDurations {
         self.former_lease_ms.map_or(lease_ms, |former_ms| lease_ms.min(former_ms))
     }
 
-    /// Puts the longest reported values in force, once each of `members` has reported. Returns whether the
-    /// lease's length changed. `may_change_lease` says that no master can hold a lease of a former length any
-    /// more; while it is false, values that would change the lease's length have to wait.
+    /// Makes the longest reported values the cluster's values, once each of `members` has reported. Returns
+    /// whether the lease time has changed. `may_change_lease` says that no master can hold a lease of a
+    /// former length any more. While it is false, values that would change the lease time are not applied
+    /// yet.
     pub fn update_in_force<R>(&mut self, members: &BTreeMap<NodeId, R>, may_change_lease: bool) -> bool {
         self.reported.retain(|node, _| members.contains_key(node));
         let longest = self.reported.values().copied().reduce(Durations::longest);
         let Some(longest) = longest.filter(|_| self.reported.len() == members.len()) else { return false };
         let before_ms =
             self.in_force.map_or_else(|| lease_by_timeout(longest.node_timeout_ms), Durations::lease);
-        // In a cluster of one node no other node could replace the master.
+        // A cluster of one node need not wait for old leases to expire, because no other node could replace
+        // the master.
         let is_other = before_ms != longest.lease() && members.len() > 1;
         if is_other && !may_change_lease {
             return false;

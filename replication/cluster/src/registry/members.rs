@@ -10,8 +10,8 @@ use super::change::{Change, Expected, NodeRecord, Outcome, Refusal};
 use super::shard_config::ShardConfig;
 use super::start_claim::StartClaim;
 
-/// How many forgotten nodes are remembered. CLUSTER FORGET is sent to every node in turn, and has to succeed
-/// on each.
+/// How many forgotten nodes are remembered. Tools send CLUSTER FORGET to every node in turn, and the command
+/// has to succeed on each node, although the first one has already removed the node.
 const FORGOTTEN_KEPT: usize = 64;
 
 impl Registry {
@@ -112,7 +112,8 @@ impl Registry {
         expected: &Expected,
     ) -> Result<Outcome, Refusal> {
         if self.nodes.contains_key(&node) {
-            // If the node had left this shard since, the shard config would have changed.
+            // This check also covers a node that has left the shard in the meantime, because leaving changes
+            // the shard config.
             self.shard_config(shard, expected)?;
         }
         self.reset(node)
@@ -178,8 +179,9 @@ impl Registry {
         Ok(Outcome::Done)
     }
 
-    /// Gives a master that has started again a new epoch. After a power failure it may lack records that it
-    /// had sent to its replicas. The new epoch keeps what it writes from now on distinct from those records.
+    /// Gives a new epoch to a master that has restarted. After a power failure, the master may lack records
+    /// that it had sent to its replicas. The new epoch distinguishes the records that it writes from now on
+    /// from those lost records.
     fn begin_epoch_after_restart(&mut self, node: NodeId) {
         let epoch = self.current_epoch.next();
         let Some(shard) = self.nodes.get(&node).map(|record| record.shard) else { return };

@@ -2,7 +2,7 @@
 //! `apply` is deterministic and uses no clock, so that all nodes that applied the same changes hold equal
 //! registries. Only `apply` decides whether a change takes effect; openraft merely orders the changes.
 
-/// The incarnation that a process claims, and whether it descends from the recorded one.
+/// Which start of a node a process claims to be, and whether that start follows the recorded one.
 pub(crate) mod start_claim;
 /// The node timeout and the lease time of the whole cluster.
 pub mod durations;
@@ -40,7 +40,8 @@ mod vacancy;
 pub mod slot_table;
 /// The difference between two versions of the registry, for nodes outside the metadata group.
 pub(crate) mod delta;
-/// Chooses the members of the metadata group: voters, one per zone, an odd number, spread; and learners.
+/// Chooses the members of the metadata group: an odd number of voters that are spread over the zones, and the
+/// learners.
 pub mod voters;
 /// Disaster recovery: a new registry for the survivors when a majority of voters is gone for good.
 pub mod recover;
@@ -95,9 +96,10 @@ pub struct Registry {
     /// The voters before the last change of voters. They are cleared once no master can hold a lease from
     /// them any more; until then a promotion needs a majority of both sets.
     pub former_voters: BTreeSet<NodeId>,
-    /// Enough members know of the last change of voters, so a master that missed it gets no new lease from
-    /// the former voters ([`crate::election::lease`]). Raft's membership changes only after that. Otherwise
-    /// the group could go on without a majority of the former voters while they still grant leases.
+    /// Enough members know of the last change of voters, so a master that missed the change gets no new lease
+    /// from the former voters ([`crate::election::lease`]). Raft's membership changes only after this is set.
+    /// Otherwise the metadata group could make decisions without a majority of the former voters, while those
+    /// still grant leases.
     pub voters_confirmed: bool,
     /// The registry's version as of the last change of voters. Voters grant no lease to a node whose registry
     /// is older.
@@ -114,9 +116,10 @@ pub struct Registry {
     pub users: StoredUsers,
     /// The metadata leaders that have produced this registry.
     pub lineage: Lineage,
-    /// The base of the fencing tokens of a node that becomes master now.
+    /// The value from which a node that becomes master now counts its fencing tokens (the numbers that
+    /// `HF.LOCK` returns).
     pub token_base: TokenBase,
-    /// Settings that hold on all nodes, by name. Only the server understands them.
+    /// Settings that apply to all nodes, by name. Only the server interprets them.
     pub settings: Arc<BTreeMap<String, String>>,
     /// The members that were replaced through `cluster-auto-join`, each with the node that replaced it.
     pub replacements: BTreeMap<NodeId, NodeId>,
@@ -216,13 +219,14 @@ impl Registry {
         outcome
     }
 
-    /// Whether, after this change, a master may lack fencing tokens that were issued before it. `None` means
-    /// that this is so only if the change begins an epoch. Epochs that lose no writes must not count.
-    /// Otherwise, after a fork, the side with fewer such epochs would issue lower tokens.
+    /// Whether, after this change, a master may not know some fencing tokens that were issued before the
+    /// change. `None` means that this is the case only if the change begins an epoch. Epochs that lose no
+    /// writes must not count. Otherwise, if the cluster's history forks, the side with fewer such epochs
+    /// would issue lower tokens.
     fn may_lose_writes(&self, change: &Change) -> Option<bool> {
         match change {
             Change::PromoteUnclean { .. } => Some(true),
-            // A node that joins with slots brings the tokens of its own cluster.
+            // A node that joins with slots may have issued fencing tokens in its previous cluster.
             Change::AddNode { claims, .. } => Some(!claims.is_empty()),
             Change::Promote { shard, .. } => self.shards.get(shard).map(|shard_config| {
                 shard_config.is_electing() && shard_config.write_ack == WriteAck::Local
@@ -352,7 +356,7 @@ impl Registry {
                 Ok(Outcome::Done)
             }
             Change::SetSuccessor { .. } | Change::SetPairRole { .. } => Ok(Outcome::Unchanged),
-            // A leader stamps a change only once.
+            // This case does not occur, because a leader never wraps a change that is already `Stamped`.
             Change::Stamped { .. } => Ok(Outcome::Unchanged),
             Change::RaiseFormatLevel { level } => Ok(self.raise_format_level(*level)),
             Change::Played { .. } => Ok(Outcome::Done),
@@ -362,7 +366,8 @@ impl Registry {
         }
     }
 
-    /// A program that does not know `level` cannot decode the change, so it never gets here.
+    /// Raises the format level. A version of holdfast that does not support `level` cannot decode the change,
+    /// so it never calls this function.
     fn raise_format_level(&mut self, level: FormatLevel) -> Outcome {
         if level <= self.format_level {
             return Outcome::Unchanged;
@@ -381,8 +386,8 @@ impl Registry {
         self.nodes.get(&node).ok_or(Refusal::UnknownNode(node))
     }
 
-    /// Begins an election with `begin`. Also records the in-sync members' incarnations, unless an election
-    /// was already under way.
+    /// Begins an election by calling `begin`. Also records the current process start (incarnation) of each
+    /// in-sync member, unless an election was already under way.
     fn with_election(
         &mut self,
         shard: ShardId,

@@ -18,8 +18,8 @@ pub const NOPASS: &str = "nopass";
 /// A marker that is recorded as a retired password when a user without a password is deleted. No ACL rule is
 /// equal to this marker.
 const DELETED: &str = "deleted";
-/// The maximum number of retired passwords that are remembered. Half of the places are kept for the earliest
-/// passwords, because old configuration files may contain those for years.
+/// The maximum number of retired passwords that are remembered. Half of the entries are reserved for the
+/// earliest passwords, because old configuration files may contain those for years.
 pub(super) const RETIRED_MAX: usize = 512;
 
 /// One user's passwords as ACL rules: `#` and a hash for each, or `nopass`.
@@ -56,7 +56,7 @@ pub struct Passwords {
     /// The valid passwords. For a stored user these are the stored passwords, and for any other user they are
     /// the passwords in the files of most members.
     pub valid: Logins,
-    /// Users and the passwords that they had, oldest first.
+    /// The retired passwords, each with its user's name, oldest first.
     pub retired: Vec<(String, String)>,
     /// The passwords that the files of most members contained when they last agreed.
     pub configured: Logins,
@@ -82,9 +82,9 @@ impl Passwords {
         self.reports.get(&node).unwrap_or(&self.configured)
     }
 
-    /// The passwords that `user` has on a node whose files give the user the passwords `own`. If all of these
-    /// are retired, or if the files require no password, the user has the cluster's valid passwords instead.
-    /// So a single file cannot open a node to everybody.
+    /// The passwords that `user` has on a node whose configuration files give the user the passwords `own`.
+    /// If all of these are retired, or if the files require no password, the user has the cluster's valid
+    /// passwords instead. So a single configuration file cannot let everybody log in to a node.
     pub fn in_effect(&self, user: &str, own: &PasswordSet) -> PasswordSet {
         match self.unretired(user, own) {
             kept if kept.is_empty() && !own.is_empty() || self.would_open(user, own) => {
@@ -100,7 +100,7 @@ impl Passwords {
         own.contains(NOPASS) && self.valid.get(user).is_some_and(|it| !it.is_empty() && !it.contains(NOPASS))
     }
 
-    /// Whether `own` has a password that the cluster never had, and no valid one.
+    /// Whether `own` contains a password that the cluster has never had, and contains no valid password.
     pub fn is_foreign(&self, user: &str, own: &PasswordSet) -> bool {
         !self.unretired(user, own).is_empty() && self.valid.get(user).is_none_or(|it| it.is_disjoint(own))
     }
@@ -118,8 +118,8 @@ impl Passwords {
     }
 
     pub(super) fn make_valid(&mut self, mut valid: Logins) {
-        // A user without a password also accepts its old password. The old password is retired only when the
-        // user gets a new one.
+        // A user that needs no password accepts any password, including its old one. So the old password is
+        // retired only when the user gets a new one.
         for (user, own) in valid.iter_mut().filter(|(_, own)| own.contains(NOPASS)) {
             own.extend(self.valid.get(user).into_iter().flatten().cloned());
         }

@@ -18,8 +18,8 @@ use super::shard_config::ShardConfig;
 use super::voters::desired_learners;
 use crate::registry::Registry;
 
-/// By how much epochs and the registry's version jump, because the lost nodes may have gone on counting after
-/// the survivor last heard from them.
+/// The amount by which a recovery raises the epochs and the registry's version. The lost nodes may have
+/// raised them further after the survivor last heard from those nodes.
 pub const EPOCH_LEAP: u64 = 1 << 20;
 
 /// What happens to a shard.
@@ -38,8 +38,8 @@ pub enum ShardOutcome {
         /// The new master.
         by: NodeId,
     },
-    /// Only replicas outside the in-sync set are left. Writes that were acknowledged since they were dropped
-    /// are lost.
+    /// Only replicas outside the in-sync set are left. The writes that were acknowledged after these replicas
+    /// were dropped from the set are lost.
     TakenOverOutOfSync {
         /// The lost master.
         from: NodeId,
@@ -144,8 +144,8 @@ fn outcome_of(shard_config: &ShardConfig, left: &BTreeSet<NodeId>, me: NodeId) -
     }
 }
 
-/// The shard's new shard config. An election or handover under way is cancelled: the new epoch is above the
-/// one reserved for it.
+/// Builds the shard's config after the recovery. An election or handover in progress is cancelled, because
+/// the new epoch is above the epoch that was reserved for it.
 fn shard_config_after(
     shard_config: &ShardConfig,
     master: NodeId,
@@ -165,7 +165,8 @@ fn shard_config_after(
         unclean_failover: shard_config.unclean_failover,
         unclean_epoch: shard_config.unclean_epoch,
         generation: shard_config.generation,
-        // The old list may be wrong: the lost voters may have committed later migrations.
+        // The old list of migrated slots may be wrong, because the lost voters may have committed later
+        // migrations.
         moved: Vec::new(),
     }
 }

@@ -35,9 +35,9 @@ pub struct Successor {
 /// The cluster's role in a pair of a source and its standby.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct PairRole {
-    /// The term of the newest switch or promotion.
+    /// A number that increases with each switch to, or promotion of, the standby.
     pub term: u64,
-    /// The cluster is a standby, or superseded.
+    /// The cluster rejects writes, because it is a standby or the other cluster has replaced it.
     pub is_closed: bool,
     /// The other cluster.
     pub peer: ClusterId,

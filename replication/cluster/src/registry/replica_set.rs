@@ -86,7 +86,8 @@ impl Registry {
     }
 }
 
-/// Requires all slots in one assignment. Owned slots are never reassigned, so one shard then has them all.
+/// Checks that one assignment covers all slots. Slots that have an owner are never reassigned, so a single
+/// shard then owns all slots.
 fn check_new_owner(is_witness: bool, slots: &[SlotRange]) -> Result<(), Refusal> {
     match super::slots::each(slots).len() {
         _ if is_witness => Err(Refusal::WitnessHoldsNoData),

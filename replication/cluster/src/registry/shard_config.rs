@@ -23,7 +23,7 @@ pub enum Pending {
         /// An operator has accepted that the candidate lacks acknowledged writes.
         accepts_loss: bool,
     },
-    /// The master holds writes until `to` has caught up.
+    /// A planned change of master. The master pauses writes until `to` has caught up.
     Handover {
         /// The epoch `to` will have.
         epoch: Epoch,
@@ -52,9 +52,9 @@ pub struct ShardConfig {
     pub replicas: BTreeSet<NodeId>,
     /// Members that have every acknowledged write; always contains the master.
     pub in_sync: BTreeSet<NodeId>,
-    /// The recorded incarnation of each member of the in-sync set at the time when the last election began.
-    /// If several elections followed each other, this is the time of the first one
-    /// ([`Self::last_acknowledging_start`]).
+    /// The recorded process start (incarnation) of each member of the in-sync set at the time when the last
+    /// election began. If several elections followed each other, the values are from the beginning of the
+    /// first one ([`Self::last_acknowledging_start`]).
     pub incarnations: BTreeMap<NodeId, Incarnation>,
     /// The election or handover under way, if any.
     pub pending: Option<Pending>,
@@ -66,9 +66,10 @@ pub struct ShardConfig {
     pub unclean_failover: bool,
     /// The epoch of the last promotion that may have lost acknowledged writes; zero when there was none.
     pub unclean_epoch: Epoch,
-    /// Grows with every change of epoch, master, in-sync set or `write_ack`, when an election or handover
-    /// begins or ends, when the in-sync set is confirmed, and when a member starts again. A delayed proposal
-    /// is therefore void even when everything else has returned to the same values.
+    /// A counter that increases with every change of epoch, master, in-sync set or `write_ack`, when an
+    /// election or handover begins or ends, when the in-sync set is confirmed, and when a member restarts. So
+    /// a delayed proposal is rejected even if all other fields have returned to the values that the proposer
+    /// saw.
     pub generation: u64,
     /// The slots that have moved to this shard or away from it, unless an operator has assigned or removed
     /// them since. A member that becomes master without the newest writes may not know of these migrations.
@@ -93,12 +94,13 @@ impl ShardConfig {
         }
     }
 
-    /// Voids every earlier proposal about this shard config.
+    /// Increases `generation`, which invalidates every earlier proposal about this shard config.
     pub fn begin_generation(&mut self) {
         self.generation += 1;
     }
 
-    /// The values that a proposer sends with its change, which applies only while they still hold.
+    /// The values that a proposer sends with its change. The change takes effect only if the shard config
+    /// still has these values.
     pub fn expected(&self) -> Expected {
         Expected {
             epoch: self.epoch,
@@ -119,20 +121,21 @@ impl ShardConfig {
     }
 
     /// Whether the shard can lose this member without losing an acknowledged write. A master drops a replica
-    /// from the in-sync set only when the rest of the set holds all such writes. `write-ack local` keeps no
-    /// such set, and promises nothing beyond the master's log.
+    /// from the in-sync set only when the rest of the set holds all acknowledged writes. Under `write-ack
+    /// local` the in-sync set is not maintained, and only the master is guaranteed to hold those writes.
     pub fn can_spare(&self, node: NodeId) -> bool {
         let is_counted_on = self.write_ack == WriteAck::InSync && self.in_sync.contains(&node);
         self.master != node && self.pending.is_none() && !is_counted_on
     }
 
-    /// Whether this member is in the in-sync set, or no such set is kept.
+    /// Whether this member is in the in-sync set. Always true under `write-ack local`, which does not
+    /// maintain the set.
     pub fn counts_as_in_sync(&self, node: NodeId) -> bool {
         self.write_ack == WriteAck::Local || self.in_sync.contains(&node)
     }
 
-    /// Members refuse frames of epochs below this one: the epoch of the election under way if there is one,
-    /// else the shard's.
+    /// The oldest epoch from which members accept records. This is the epoch of the election in progress if
+    /// there is one, and otherwise the shard's epoch.
     pub fn fence(&self) -> Epoch {
         match self.pending {
             Some(Pending::Election { epoch, .. }) => epoch,
@@ -145,9 +148,10 @@ impl ShardConfig {
         matches!(self.pending, Some(Pending::Election { .. }))
     }
 
-    /// During an election: the last incarnation of the in-sync member `node` that can have acknowledged a
-    /// write. Later incarnations were fenced from their beginning. So that incarnation's directory has every
-    /// write that the member acknowledged, even if the node has since run on an older directory.
+    /// During an election: the last process start (incarnation) of the in-sync member `node` that can have
+    /// acknowledged a write. Later processes started during the election, so they have accepted no records.
+    /// Therefore the directory of the returned start contains every write that the member acknowledged, even
+    /// if the node has since run on an older directory.
     pub fn last_acknowledging_start(&self, node: NodeId) -> Option<Incarnation> {
         self.incarnations.get(&node).copied().filter(|_| self.is_electing())
     }
@@ -159,8 +163,8 @@ impl ShardConfig {
         if now == expected { Ok(()) } else { Err(Refusal::ShardConfigChanged { shard, now }) }
     }
 
-    /// Begins an election at `epoch`, which fences the present epoch. It replaces a handover or an older
-    /// election under way.
+    /// Begins an election at `epoch`, after which members reject records of the current epoch. The election
+    /// replaces a handover or an older election that is in progress.
     pub fn begin_election(&mut self, epoch: Epoch, candidate: Option<NodeId>) -> Result<(), Refusal> {
         if let Some(node) = candidate
             && !self.replicas.contains(&node)
@@ -190,8 +194,8 @@ impl ShardConfig {
     }
 
     /// Records that `node` has restarted. Returns whether the node is the master and continues at `epoch`,
-    /// which cancels a handover in progress. Otherwise the epoch stays the same: the winner of an election
-    /// gets a new epoch anyway, and a shard's only member asks for one if it needs one
+    /// which cancels a handover in progress. Otherwise the epoch stays the same. The winner of an election
+    /// gets a new epoch anyway, and a shard's only member asks for a new epoch if it needs one
     /// (`Change::SkipEpochs`).
     pub fn begin_epoch_after_restart(&mut self, node: NodeId, epoch: Epoch) -> bool {
         if self.master != node || self.replicas.is_empty() || self.is_electing() {
@@ -215,7 +219,7 @@ impl ShardConfig {
         true
     }
 
-    /// Asks the master to hold writes until `to` has caught up.
+    /// Begins a handover, which asks the master to pause writes until `to` has caught up.
     pub fn begin_handover(&mut self, shard: ShardId, epoch: Epoch, to: NodeId) -> Result<(), Refusal> {
         if self.pending.is_some() {
             return Err(Refusal::ElectionUnderWay(shard));
@@ -228,8 +232,8 @@ impl ShardConfig {
         Ok(())
     }
 
-    /// Cancels a handover, so that the master goes on. An election cannot be aborted: members may have
-    /// refused frames of the old epoch.
+    /// Cancels a handover, so that the master resumes writes. An election cannot be aborted, because members
+    /// may already have rejected records of the old epoch.
     pub fn abort_handover(&mut self, shard: ShardId) -> Result<(), Refusal> {
         match self.pending {
             Some(Pending::Handover { .. }) => {
@@ -261,8 +265,8 @@ impl ShardConfig {
             self.replicas.remove(&winner);
             self.replicas.insert(old);
             if matches!(pending, Pending::Election { .. }) {
-                // The old master's log may end in writes that no other member has. It leaves the set until it
-                // has followed the new master.
+                // The old master's log may end in writes that no other member holds. So the old master leaves
+                // the in-sync set until it has caught up with the new master.
                 self.in_sync.remove(&old);
             } else {
                 // In a handover the old master acknowledges its last writes once the new master has them. The

@@ -71,8 +71,8 @@ impl SlotTable {
         (Self::from_ranges(owned), SlotRange::fold(free))
     }
 
-    /// This table, but with the owners that `newer` has for its slots, and without an owner for the `freed`
-    /// ones.
+    /// Returns a copy of this table in which the slots that `newer` lists have their owners from `newer`, and
+    /// the `freed` slots have no owner.
     pub fn overlaid(&self, newer: &Self, freed: &[SlotRange]) -> Self {
         let mut table = self.clone();
         table.set(freed, None);
@@ -80,7 +80,8 @@ impl SlotTable {
         table
     }
 
-    /// Replaces only the ranges that overlap or touch `range`, so the cost does not grow with its slots.
+    /// Sets the owner of `range`. Only the stored ranges that overlap or touch `range` are replaced, so the
+    /// cost does not depend on the number of slots in `range`.
     fn assign(&mut self, range: SlotRange, owner: Option<ShardId>) {
         let start = range.first.index();
         let end = range.last.index() + 1;

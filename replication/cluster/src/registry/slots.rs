@@ -36,8 +36,9 @@ impl Registry {
     }
 
     /// Changes the owner of `slots` without migrating their keys. Also removes the slots from every shard's
-    /// `moved` list, because keys that a shard still has in them may now be the only copy. Taking a slot from
-    /// its owner consumes an epoch, so that [`Registry::token_base`] shows that writes may have been lost.
+    /// `moved` list, because keys that a shard still holds in these slots may now be the only copy. Taking a
+    /// slot from its owner raises the cluster's epoch, so that [`Registry::token_base`] shows that writes may
+    /// have been lost.
     pub(super) fn set_by_hand(&mut self, slots: &[SlotRange], owner: Option<ShardId>) {
         if slots.iter().flat_map(|range| range.slots()).any(|slot| self.slots.owner(slot).is_some()) {
             self.current_epoch = self.current_epoch.next();

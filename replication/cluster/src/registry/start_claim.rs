@@ -1,11 +1,13 @@
-//! The incarnation that a process claims, and whether it descends from the recorded incarnation. Rules that
-//! also depend on where the node was last heard from are in `membership/starts.rs`.
+//! Which start of a node (its *incarnation*) a process claims to be, and whether that start follows the
+//! recorded one on the same data directory. Rules that also depend on where the node was last heard from are
+//! in `membership/starts.rs`.
 
 use alloc::vec::Vec;
 
 use holdfast_ids::Incarnation;
 
-/// What a process claims about its incarnation and the earlier incarnations of its data directory.
+/// What a process claims about itself: the number of its own start, and the earlier starts on its data
+/// directory.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct StartClaim {
     /// The number of this start.

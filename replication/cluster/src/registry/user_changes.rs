@@ -27,8 +27,8 @@ impl Registry {
         passwords.reports.insert(node, logins.clone());
         passwords.reports.retain(|node, own| self.nodes.contains_key(node) && *own != passwords.configured);
         let agreeing = passwords.reports.values().filter(|own| *own == logins).count();
-        // The files of most members may come from a template without a password. So a report that would let
-        // everybody in needs the agreement of all members.
+        // The configuration files of most members may come from a template without a password. So passwords
+        // that would let everybody log in take effect only if all members report them, not just a majority.
         let opens = logins.iter().any(|(user, own)| passwords.would_open(user, own));
         if agreeing * 2 <= self.nodes.len() || opens && agreeing < self.nodes.len() {
             return Ok(Outcome::Done);
@@ -72,8 +72,9 @@ impl StoredUsers {
             let counts = match &stored_default {
                 _ if user != DEFAULT => !has_stored,
                 None => true,
-                // The files may contain a password only to protect nodes that have not joined yet. The files
-                // are taken to refer to the stored user if they contain one of that user's passwords.
+                // The configuration files may contain a password only to protect nodes that have not joined
+                // yet. So the files override the stored user only if they contain one of that user's
+                // passwords.
                 Some(rules) => {
                     let stored = passwords_in(rules);
                     let was_in_files = |it: &&alloc::string::String| {

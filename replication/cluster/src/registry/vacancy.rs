@@ -102,9 +102,9 @@ impl Registry {
         Ok(Outcome::Done)
     }
 
-    /// Drops the replacements that involve `node`, because the node is leaving or now has another host or
-    /// port. If the node was to replace several members, those members still share their host and port with
-    /// each other.
+    /// Removes the recorded replacements that involve `node`, because the node is leaving or now has another
+    /// host or port. If the node was to replace several members, those members still share their host and
+    /// port with each other.
     pub(super) fn end_replacements_of(&mut self, node: NodeId) {
         self.replacements.remove(&node);
         let ended = self.replacements.extract_if(.., |_, new| *new == node);

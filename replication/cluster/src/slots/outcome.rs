@@ -19,8 +19,9 @@ pub enum MigrationOutcome {
 }
 
 /// The outcome of moving `slots` to the shard `to`, for the master of either shard. `own` is the master's own
-/// shard and the state of that shard's config when the master agreed to the migration. A shard config never
-/// returns to an earlier state. So once it has changed, a proposal that names the earlier state is void.
+/// shard, and the state of that shard's config when the master agreed to the migration. A shard config never
+/// returns to an earlier state. So once the config has changed, a proposal that names the earlier state can
+/// no longer take effect.
 pub fn migration_outcome(
     registry: &Registry,
     slots: &[SlotRange],
@@ -37,8 +38,8 @@ pub fn migration_outcome(
     }
 }
 
-/// A change that voids every earlier proposal about the shard and changes nothing else. `None` during an
-/// election or handover, which voids them as well.
+/// A change that invalidates every earlier proposal about the shard and changes nothing else. Returns `None`
+/// during an election or handover, because those invalidate earlier proposals as well.
 pub fn voiding_change(registry: &Registry, shard: ShardId) -> Option<Change> {
     let shard_config = registry.shards.get(&shard).filter(|shard_config| shard_config.pending.is_none())?;
     let in_sync = shard_config.in_sync.clone();

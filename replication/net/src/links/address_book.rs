@@ -39,8 +39,8 @@ struct Entry {
     answers: bool,
     /// The address at which the member last proved its id to this node.
     proved_at: Option<SocketAddr>,
-    /// The address is only the source of the node's last incoming connection, so a later connection may
-    /// replace it.
+    /// The address is only known as the source address of the node's last incoming connection, so a later
+    /// connection may replace it.
     is_seen: bool,
 }
 
@@ -88,8 +88,8 @@ fn recorded_bus(address: &NodeAddress) -> Option<SocketAddr> {
 }
 
 impl AddressBook {
-    /// Adds the registry's nodes and drops all others, except recently forgotten nodes. These still have to
-    /// be told that they were forgotten, and the connection for that may have to be dialed again.
+    /// Adds the registry's nodes and removes all others, except recently forgotten nodes. Those nodes still
+    /// have to be told that they were forgotten, which may need a new connection.
     pub fn follow(&self, registry: &Registry) {
         let is_known = |node: &NodeId| registry.nodes.contains_key(node) || registry.forgotten.contains(node);
         self.0.write().retain(|node, _| is_known(node));
@@ -136,8 +136,8 @@ impl AddressBook {
     }
 
     /// Notes that a node is unreachable at `place`, so that its next address is tried. Returns whether
-    /// `place` is where the node last answered, or the node has never answered: only then does a refused
-    /// connection show that its process has ended.
+    /// `place` is where the node last answered, or whether the node has never answered. Only in these two
+    /// cases does a refused connection show that the node's process has ended.
     pub fn note_failure(&self, node: NodeId, place: SocketAddr) -> bool {
         let mut book = self.0.write();
         let Some(entry) = book.get_mut(&node) else { return true };

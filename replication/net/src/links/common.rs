@@ -27,7 +27,7 @@ pub struct Common {
     pub connection_list: ConnectionList,
     /// The rejected handshakes that have already been logged.
     pub refusals: Mutex<Refusals>,
-    /// Limits the number of connections that have not proved the secret yet.
+    /// Limits the number of connections whose peers have not yet proved that they know the secret.
     pub pending_hellos: PendingHellos,
     /// The task that reads each peer's gossip, whichever listener accepted it. A newer connection replaces an
     /// older one, which may be dead without this node noticing.
@@ -35,7 +35,7 @@ pub struct Common {
 }
 
 impl Common {
-    /// Creates the shared state. Hellos from `members` have priority over those from strangers.
+    /// Creates the shared state. Handshakes from `members` have priority over those from unknown addresses.
     pub fn new(me: SharedIdentity, members: AddressBook, events: mpsc::Sender<ConnectionEvent>) -> Arc<Self> {
         Arc::new(Self {
             me,

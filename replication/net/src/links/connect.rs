@@ -1,5 +1,5 @@
-//! Dials one node for one purpose. Gossip, the metadata group, the log stream and slot migrations all use
-//! this module.
+//! Opens a connection of one kind to another node. Gossip, the metadata group, the log stream and slot
+//! migrations all use this module.
 
 use std::io;
 use std::net::SocketAddr;
@@ -65,8 +65,8 @@ impl ConnectError {
     }
 }
 
-/// Connects and does the hello. `dialed` is the node that should answer, if that is known. Returns the
-/// connection and its local address.
+/// Connects and performs the handshake (hello). `dialed` is the node that should answer, if that is known.
+/// Returns the connection and its local address.
 ///
 /// # Errors
 /// When no node answers, or the node that answers does not know the secret or is not `dialed`.

@@ -34,7 +34,8 @@ pub enum ConnectionEvent {
         /// The address.
         address: SocketAddr,
     },
-    /// The host of a node refuses connections to its bus: no process listens there.
+    /// A node's host refuses connections to the node's bus port, which means that no process listens on that
+    /// port.
     Refused {
         /// The node.
         node: NodeId,
@@ -50,7 +51,7 @@ pub enum ConnectionEvent {
     NotTaken {
         /// Why.
         verdict: Verdict,
-        /// The incarnation of this process that the member rejected.
+        /// The start number (incarnation) of this process, which the member has rejected.
         start: Incarnation,
     },
     /// A message to an address without a known member could not be sent, because the connection failed.

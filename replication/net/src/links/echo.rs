@@ -29,16 +29,19 @@ const SEND_BODY: u8 = 3;
 const FETCH_AS_REPLICA: u8 = 4;
 /// Like [`FETCH_FROM_ME`], for [`EchoPurpose::Reconnect`].
 const FETCH_AND_RECONNECT: u8 = 5;
-/// The body of a two-way echo. It is longer than a jumbo frame.
+/// The body of a two-way echo, which the other node sends back whole. It is longer than an Ethernet jumbo
+/// frame.
 static TWO_WAY_BODY: [u8; 10 << 10] = [TWO_WAY; 10 << 10];
-/// A node spends at most this long on another node's echo, which may have 255 fetches.
+/// A node spends at most this long on answering another node's echo (a test of that node's link). One echo
+/// may fetch the test data up to 255 times.
 const ANSWER_MS_MAX: u64 = 120_000;
 /// A node abandons another node's echo if one step of it takes this long.
 const STEP_MS_MAX: u64 = 10_000;
 
 const _: () = assert!(BODY.len() as u64 == FETCH_BYTES);
 
-/// Sends an echo on connections of its own, so that it neither waits behind other messages nor delays them.
+/// Sends an echo (a test of this node's link). The echo uses new connections, so that it neither waits behind
+/// other messages nor delays them.
 pub async fn send(me: &Identity, address: SocketAddr, echo: Echo) -> EchoOutcome {
     let kind = match echo.purpose {
         EchoPurpose::OwnLink => return send_to_voter(me, address, echo).await,

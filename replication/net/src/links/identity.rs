@@ -8,8 +8,8 @@ use holdfast_storage::platform::locks::Mutex;
 
 use crate::wire::hello::Identity;
 
-/// This node's id and secrets for hellos, shared by all tasks that dial or listen. CLUSTER RESET HARD changes
-/// it.
+/// This node's id and secrets for handshakes, shared by all tasks that dial or listen. CLUSTER RESET HARD
+/// changes the id.
 #[derive(Clone)]
 pub struct SharedIdentity(Arc<Mutex<Identity>>);
 

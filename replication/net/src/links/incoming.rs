@@ -87,8 +87,8 @@ async fn accept_hello(common: &Common, stream: TcpStream, from: SocketAddr) -> O
             if let HelloError::Secret { claimed, .. } = &error {
                 common.refusals.lock().note_other_secret(*claimed);
             }
-            // Not logged as a warning: the dialing side logs that a node dialed itself, and a peer that hangs
-            // up may only test the port.
+            // These two errors are not logged as warnings. If a node has dialed itself, the dialing side logs
+            // that. A peer that hangs up may only be testing whether the port is open.
             let quiet = matches!(error, HelloError::Myself | HelloError::HungUp);
             if !quiet && common.refusals.lock().note_refused(from.ip(), error.claimed()) {
                 tracing::warn!(%error, from = %from.ip(), "a connection to the bus is refused; logged once for each peer");

@@ -7,9 +7,9 @@
 
 /// The addresses of members.
 pub mod address_book;
-/// This node's identity for hellos.
+/// The identity that this node presents in handshakes.
 pub(crate) mod identity;
-/// Dials one node for one purpose.
+/// Opens a connection of one kind to another node.
 pub mod connect;
 /// Tests whether a link carries large messages.
 pub mod echo;
@@ -25,7 +25,7 @@ pub(crate) mod connection_event;
 mod common;
 /// Sends gossip to one destination, and dials again when the connection breaks.
 pub(crate) mod outgoing;
-/// Listens: does the hello, reads gossip, and hands other connections on.
+/// Accepts connections: performs the handshake, reads gossip, and passes other connections to the driver.
 pub(crate) mod incoming;
 
 use std::collections::BTreeMap;
@@ -59,8 +59,9 @@ pub struct Links {
 }
 
 impl Links {
-    /// Starts to listen; call it within the bus's runtime. `events` should be bounded, so that a slow driver
-    /// slows its peers down. Hellos from `members` have priority over those from strangers.
+    /// Starts to listen. Call this within the bus's runtime. `events` should be a bounded channel, so that a
+    /// slow driver slows its peers down. Handshakes from `members` have priority over those from unknown
+    /// addresses.
     pub fn open(
         me: SharedIdentity,
         members: AddressBook,

@@ -18,8 +18,9 @@ use crate::wire::hello::HelloError;
 
 /// At most this many messages wait to be sent. Further messages are dropped.
 const QUEUE_LENGTH: usize = 64;
-/// First pause after a failed dial; it doubles up to `BACKOFF_MAX_MS`. A node that comes back receives
-/// answers only when the others have dialed it again, and it serves nothing until a majority has answered.
+/// The first pause after a failed connection attempt. The pause doubles up to `BACKOFF_MAX_MS`. The pauses
+/// are short because a node that comes back receives answers only when the other nodes have connected to it
+/// again, and it serves nothing until a majority has answered.
 const BACKOFF_MS: u64 = 50;
 const BACKOFF_MAX_MS: u64 = 200;
 /// A connection that ended is dialed again after at most this time.
@@ -72,7 +73,8 @@ impl Drop for Outgoing {
     }
 }
 
-/// The event for the driver if a member rejected this process's start in the hello.
+/// The event for the driver if a member has rejected this process in the handshake, for example because it
+/// runs on a copy of a node's directory.
 fn not_taken(error: &ConnectError) -> Option<ConnectionEvent> {
     match error {
         ConnectError::Hello { error: HelloError::NotTaken { verdict, start, .. }, .. } => {
@@ -217,8 +219,8 @@ impl GossipSender {
         }
     }
 
-    /// Logs a failed dial. An absent node is normal, since gossip handles it. A node that refuses this one
-    /// needs the operator, so that is logged as a warning, once.
+    /// Logs a failed connection attempt. It is normal that a node is down, and gossip handles that case. If a
+    /// node rejects this node, the operator has to act, so that case is logged once as a warning.
     fn log_failed_dial(&self, error: &ConnectError) {
         if let ConnectError::Hello { error: HelloError::Secret { claimed, .. }, .. } = error {
             self.common.refusals.lock().note_other_secret(*claimed);

@@ -26,7 +26,8 @@ struct Inner {
     /// By order of arrival.
     pending_hellos: BTreeMap<u64, PendingHello>,
     next: u64,
-    /// Addresses from which a node has proved the secret. With NAT they differ from the announced ones.
+    /// Addresses from which a node has proved that it knows the secret. With NAT they differ from the
+    /// announced addresses.
     proved: BTreeSet<IpAddr>,
 }
 
@@ -67,8 +68,8 @@ impl PendingHellos {
         HelloPlace { pending_hellos: self.clone(), number, lost }
     }
 
-    /// The connection to close: one from a stranger before one from a known node; then one from the address
-    /// with the most connections; then the oldest of that address.
+    /// Chooses the connection to close. Connections from unknown addresses are closed before those from known
+    /// nodes. Among these, the choice is the oldest connection of the address that has the most connections.
     fn connection_to_close(&self, inner: &Inner) -> Option<u64> {
         let mut by_address: BTreeMap<IpAddr, (usize, u64)> = BTreeMap::new();
         for (number, hello) in &inner.pending_hellos {

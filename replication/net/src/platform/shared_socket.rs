@@ -2,8 +2,9 @@
 //! replies wait for a replica's acknowledgement. The connection's reader is a [`shared`](super::shared) task.
 //!
 //! A tokio socket wakes its runtime's thread for every packet. This socket wakes only the threads that watch
-//! it. The socket's own thread watches it whenever no other thread does. Otherwise the own thread reads once
-//! every [`CHECK_PERIOD_MS`], because the other threads may be busy with a long command.
+//! it. The thread that owns the socket watches it whenever no other thread does. While other threads watch
+//! the socket, the owning thread still reads it once every [`CHECK_PERIOD_MS`], because the other threads may
+//! be busy with a long command.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -92,7 +93,8 @@ impl Drop for Open {
 #[derive(Debug)]
 pub struct SharedReadHalf(Arc<Open>);
 
-/// The half that writes. Any thread may use it; the socket's own thread notices when there is room again.
+/// The half of the connection that writes. Any thread may use it. When the send buffer was full, the thread
+/// that owns the socket notices that it has room again.
 #[derive(Debug)]
 pub struct SharedWriteHalf {
     stream: AsyncFd<Arc<TcpStream>>,
@@ -151,7 +153,7 @@ impl AsyncWrite for SharedWriteHalf {
     }
 }
 
-/// The sockets that other threads may watch. Clones have the same sockets.
+/// The sockets that other threads may watch. All clones of this value share the same sockets.
 #[derive(Clone, Default)]
 pub struct SharedSockets(Arc<RwLock<Vec<Arc<Socket>>>>);
 

@@ -40,9 +40,9 @@ impl Task {
 
     fn run_as_guest(self: Arc<Self>) {
         let Some(mut future) = self.future.try_lock() else { return self.wake_owner() };
-        // The task's timers and subtasks must not depend on this thread, which may run a long command next.
-        // The task's next wake-up must not depend on this thread either: tokio would defer the wake-up if
-        // this thread's own task has used up its budget.
+        // The task's timers and subtasks must not run on this thread, because this thread may run a long
+        // command next. The task's next wake-up must not depend on this thread either, because tokio would
+        // defer the wake-up if this thread's own task has used up its scheduling budget.
         let waker = Waker::from(self.clone());
         let _runtime = self.runtime.enter();
         IS_GUEST.set(true);
@@ -63,7 +63,8 @@ impl Wake for Task {
     }
 }
 
-/// Drops the future, which holds its own task through its wakers.
+/// Drops the future when the owner is dropped. This breaks a reference cycle, because the future's wakers
+/// keep the task alive.
 struct Owner(Arc<Task>);
 
 impl Drop for Owner {
@@ -93,7 +94,7 @@ pub async fn shared<T: Send + 'static>(work: impl Future<Output = T> + Send + 's
 /// Calls `wake`, and then runs the [`shared`] tasks that it has woken until they wait again. The caller must
 /// hold no lock that these tasks take; `wake` may take any.
 pub fn run_woken_here<R>(wake: impl FnOnce() -> R) -> R {
-    // In a simulation, threads are tasks already.
+    // A simulation has no real threads (it runs them as tasks), so there is no thread wake-up to save.
     if !threads::are_real() {
         return wake();
     }

@@ -39,7 +39,7 @@ static SELF_SIGNED: LazyLock<Result<Arc<TlsSetup>, Error>> = LazyLock::new(|| {
     TlsSetup::new(vec![certificate], key, None).map(Arc::new)
 });
 
-/// The cryptography of all TLS connections.
+/// The cryptography provider for all TLS connections.
 #[expect(
     deprecated,
     reason = "it has no post-quantum key exchange; the provider that has one needs cmake and takes three times as long to build"
@@ -146,7 +146,7 @@ impl TlsSetup {
 pub struct Certificates(Arc<ArcSwapOption<TlsSetup>>);
 
 impl Certificates {
-    /// Uses `setup` from now on, also in all clones. Open connections check their peers again.
+    /// Uses `setup` from now on, also in all clones. Open connections verify their peers' certificates again.
     pub fn replace(&self, setup: Option<Arc<TlsSetup>>) {
         self.0.store(setup);
     }

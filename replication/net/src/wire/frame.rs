@@ -43,8 +43,8 @@ pub enum FrameKind {
     SlotMigration,
     /// Messages that clients publish for clients of other nodes.
     Messages,
-    /// Commands that one node's server asks another's to run, and their replies: each frame has requests in
-    /// the Redis protocol, or the replies to all requests of one frame.
+    /// Commands that one node's server asks another node's server to run, and their replies. Each frame
+    /// contains either requests in the Redis protocol, or the replies to all requests of one frame.
     Commands,
     /// A node's statistics, requested for another node's dashboard, or by a member whose own link to the node
     /// is silent. Each frame from the dialer is a request, and is answered with the text of INFO and CLUSTER
@@ -52,8 +52,8 @@ pub enum FrameKind {
     NodeStats,
     /// The connections of clients that a member of a replica set forwards to the master.
     Clients,
-    /// An exchange of one introduction in each direction, between nodes whose clusters may hold the same data
-    /// (for example, after a recovery).
+    /// Two nodes tell each other which clusters they belong to, with one message in each direction. This is
+    /// used between nodes whose clusters may hold the same data, for example after a recovery.
     Relatives,
     /// A test of the dialer's link: one large frame is answered by an empty frame. If the first byte of the
     /// large frame is 1, the whole frame is sent back instead. Available from format level 2.
@@ -112,7 +112,7 @@ impl FrameKind {
     }
 }
 
-/// Why bytes are no valid frame of this connection.
+/// Why the received bytes are not a valid frame for this connection.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The connection failed.

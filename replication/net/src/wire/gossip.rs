@@ -268,7 +268,7 @@ struct MessageForm(u16, #[serde(with = "super::pack")] Header, #[serde(with = "s
 pub fn encode(message: Message) -> Result<Vec<u8>, BodyError> {
     let mut bytes = body::encode(&MessageForm(GOSSIP_VERSION, message.header, message.body))?;
     if FormatLevel::is_later_played() {
-        // The first byte counts the fields.
+        // The first byte of the MessagePack array contains the number of fields, so increment it.
         bytes[0] += 1;
         bytes.extend(body::encode(&"a new field")?);
     }

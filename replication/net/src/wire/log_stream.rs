@@ -36,7 +36,8 @@ pub enum Message<'a> {
         end_epoch: u64,
         /// The LSN at which the replica's log ends.
         end_lsn: u64,
-        /// The shard's newest epoch that the replica knows. It does not follow a master of an older one.
+        /// The newest epoch of the shard that the replica knows. The replica does not follow a master of an
+        /// older epoch.
         fence: u64,
         /// An interrupted full copy that could be continued.
         copy: Option<CopyProgress>,
@@ -56,7 +57,8 @@ pub enum Message<'a> {
         #[serde(borrow, with = "serde_bytes")]
         bytes: Cow<'a, [u8]>,
     },
-    /// Up to here the replica's log is the same as the master's. The replica quarantines the rest.
+    /// The replica's log is the same as the master's up to `lsn`, and differs after it. The replica
+    /// quarantines the rest of its log.
     CutTo {
         /// The master's epoch.
         epoch: u64,
@@ -107,9 +109,9 @@ pub enum Message<'a> {
     Heartbeat {
         /// The sender's epoch.
         epoch: u64,
-        /// From a master: as `committed_lsn` in Chunk. From a replica: how far it has received a long group
-        /// of records, which it can acknowledge only as a whole, or zero. A master of version 1.0 ignores
-        /// that.
+        /// From a master, this is the same as `committed_lsn` in Chunk. From a replica, it is the position up
+        /// to which the replica has received a long group of records, which it can acknowledge only as a
+        /// whole. It is zero if there is no such group. A master of version 1.0 ignores the replica's value.
         lsn: u64,
     },
     /// The sender ends the connection.
@@ -117,9 +119,9 @@ pub enum Message<'a> {
         /// The reason, for the receiver's log file.
         reason: String,
     },
-    /// Sent in place of Follow to any member of the shard, master or not: asks for the records of its log
-    /// from `from` on. The other fields describe the asking node's log, so that it is not sent records of
-    /// another history.
+    /// Asks any member of the shard, master or not, for the records of its log from `from` on. It is the
+    /// first message of its connection, instead of Follow. The other fields describe the asking node's log,
+    /// so that the member does not send records from a history that has diverged from it.
     AskLog {
         /// The shard (20 bytes).
         #[serde(with = "serde_bytes")]
@@ -135,8 +137,9 @@ pub enum Message<'a> {
         /// LSN of the first record that is wanted.
         from: u64,
     },
-    /// The answer to AskLog: whole records from the wanted one on, which the sender has verified. At least
-    /// one, as many as a chunk holds, and none from beyond the point where the two logs diverge.
+    /// The answer to AskLog. It contains whole records, which the sender has verified, starting with the
+    /// wanted record. There is at least one record, and at most as many as fit into a chunk. No record is
+    /// from beyond the point where the two logs diverge.
     LogBytes {
         /// LSN of the first byte.
         at: u64,
@@ -157,8 +160,9 @@ pub enum Message<'a> {
         /// The epoch in which the replica follows.
         epoch: u64,
     },
-    /// Sent in place of Follow to any member of the shard: asks for a snapshot of one slot that has no record
-    /// from beyond the point where the two logs diverge. The other fields are those of AskLog.
+    /// Asks any member of the shard for a snapshot of one slot. The snapshot must contain no record from
+    /// beyond the point where the two logs diverge. This is the first message of its connection, instead of
+    /// Follow. The other fields are the same as in AskLog.
     AskImage {
         /// The shard (20 bytes).
         #[serde(with = "serde_bytes")]
@@ -217,8 +221,8 @@ impl<'a> Message<'a> {
         body::decode(bytes)
     }
 
-    /// The sender's epoch, which the receiver checks against its fence. `None` for messages that are sent
-    /// before the replica follows.
+    /// The sender's epoch. The receiver rejects the message if this epoch is older than the oldest one that
+    /// it accepts. Returns `None` for messages that are sent before the replica follows the master.
     pub fn epoch(&self) -> Option<u64> {
         match *self {
             Self::Chunk { epoch, .. }

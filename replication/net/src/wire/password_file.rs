@@ -1,5 +1,6 @@
-//! FORMAT: the file in which a lone node remembers which passwords are valid, and which are retired. It is
-//! not in the log, because a node that has only got its password must still count as empty.
+//! FORMAT: the file in which a lone node remembers which passwords are valid, and which are retired. This
+//! record is not stored in the log, because a node on which only a password was set must still count as
+//! empty.
 //!
 //! ```text
 //! passwords    [the record, as a registry has it] in MessagePack | crc32 of that, little-endian

@@ -37,8 +37,8 @@ impl Refusals {
         }
     }
 
-    /// The nodes that showed another `cluster-secret` when they last connected. Anyone may claim to be any
-    /// node.
+    /// The nodes that used a different `cluster-secret` when they last connected. The ids are not verified,
+    /// because a rejected peer can claim any id.
     pub fn nodes_with_other_secret(&self) -> impl Iterator<Item = NodeId> {
         self.with_other_secret.iter().copied()
     }

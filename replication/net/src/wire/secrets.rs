@@ -50,7 +50,7 @@ impl Debug for Secrets {
     }
 }
 
-/// A node's cluster, as stated in its hello.
+/// The cluster that a node belongs to, as the node states it in its handshake.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub struct Membership {
     /// The cluster.
@@ -132,7 +132,8 @@ impl SharedSecrets {
         }
     }
 
-    /// How many of `members` may know only a secret that is being replaced.
+    /// How many of `members` have not yet shown that they know the current `cluster-secret`, and so may know
+    /// only a secret that is being replaced.
     pub fn count_uninformed(&self, members: impl Iterator<Item = NodeId>) -> usize {
         let is_replacing = self.0.configured.previous.is_some() || self.uses_member_key();
         let informed = self.0.informed.lock();

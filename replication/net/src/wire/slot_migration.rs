@@ -86,7 +86,7 @@ pub enum Message<'a> {
         /// Number of the barrier.
         number: u64,
     },
-    /// The source has closed the slots, and has sent everything in them.
+    /// The source has closed the slots to commands, and has sent all of their data.
     Last {
         /// Counts how often the source has closed the slots.
         number: u64,

@@ -26,7 +26,7 @@ struct Inner {
     timeout_ms: u64,
 }
 
-/// The starts of all other members.
+/// For each other member, the process start that this node accepts as being that member.
 #[derive(Clone, Default, Debug)]
 pub struct StartBook(Arc<Mutex<Inner>>);
 
@@ -51,8 +51,8 @@ impl StartBook {
         known.map_or(Verdict::Welcome, |known| known.judge(claim, place, now_ms, timeout_ms))
     }
 
-    /// Whether `start` is still the accepted incarnation of `node`. Another incarnation may have replaced it
-    /// while a connection was open.
+    /// Whether `start` is still the process start that this node accepts as being `node`. A newer process may
+    /// have replaced it while a connection was open.
     pub fn is_present(&self, node: NodeId, start: Incarnation) -> bool {
         self.0.lock().nodes.get(&node).is_none_or(|known| known.is_present(start))
     }

@@ -97,13 +97,14 @@ struct Session {
 
 impl Session {
     fn new(mut tls: Connection, certificates: &Certificates, accepted_by: Arc<TlsSetup>) -> Self {
-        // The writer takes all records out at once, and has a limit of its own.
+        // Remove rustls's buffer limit, because the writer drains all TLS records at once and has a limit of
+        // its own.
         tls.set_buffer_limit(None);
         Self { tls, certificates: certificates.clone(), accepted_by, began: certificates::now() }
     }
 
-    /// Fails once the peer's certificate is revoked, or its authority removed. The connection outlasts the
-    /// certificate's expiry, so that a renewal interrupts nothing.
+    /// Returns an error once the peer's certificate has been revoked, or its certificate authority has been
+    /// removed. An expired certificate does not end the connection, so that a renewal interrupts nothing.
     fn check_peer(&mut self) -> io::Result<()> {
         if let Some(setup) = self.certificates.newer_than(&self.accepted_by) {
             setup.check(self.tls.peer_certificates().unwrap_or_default(), self.began).map_err(invalid)?;

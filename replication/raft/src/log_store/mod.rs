@@ -135,7 +135,8 @@ struct State {
     vote: Option<Vote<u64>>,
     purged: Option<LogId<u64>>,
     committed: Option<LogId<u64>>,
-    /// `committed` stays as it is until the entry with this index is committed. Not stored.
+    /// `committed` is not updated until the entry with this index is committed. This field is not stored on
+    /// disk.
     skips_until: u64,
     snapshot: Option<StoredSnapshot>,
     entries: BTreeMap<u64, Entry>,
@@ -213,9 +214,9 @@ impl State {
         self.entries.values().rev().find_map(in_entry).or_else(in_snapshot).is_some_and(|voters| voters > 1)
     }
 
-    /// Keeps a restarted leader from resuming as leader, which openraft would allow. Its directory may be an
-    /// older copy, and it would then replace committed entries. The others re-elect it only if it has all
-    /// committed entries.
+    /// Keeps a restarted leader from resuming as leader, which openraft would allow. The node's directory may
+    /// be an older copy, and the node would then overwrite committed entries. The other members re-elect the
+    /// node only if it holds all committed entries.
     fn step_down(&mut self) {
         if self.has_other_voters()
             && let Some(vote) = &mut self.vote
@@ -233,8 +234,8 @@ impl State {
 }
 
 /// Whether `record` is an entry that a later record truncates. A newer version of holdfast leaves such an
-/// entry behind if the change that finishes its upgrade is not committed, and this version must still be able
-/// to start then.
+/// entry behind if the change that finishes its upgrade is not committed. This version must still be able to
+/// start in that case, although it cannot decode the entry.
 fn is_truncated_later(directory: &Path, record: &RecordView<'_>) -> Result<bool, OpenError> {
     #[derive(Deserialize)]
     struct EntryHead {
@@ -304,8 +305,8 @@ struct Inner {
     /// Set when a write has failed, or when a snapshot that tasks are waiting for will never be written.
     failed: AtomicBool,
     disk: DiskTime,
-    /// When the newest entry or snapshot that existed when the log was opened was written, in milliseconds
-    /// since 1970.
+    /// The time, in milliseconds since 1970, at which the newest entry or snapshot was written. Only records
+    /// from before the log was opened count.
     newest_entry_ms: u64,
 }
 
@@ -371,7 +372,7 @@ impl LogStore {
         Ok(Self { inner: Arc::new(inner), begun: 0 })
     }
 
-    /// The files below it.
+    /// The log files in which this store keeps its records.
     pub(crate) fn log(&self) -> Arc<Log> {
         self.inner.log.clone()
     }
@@ -381,7 +382,7 @@ impl LogStore {
         self.inner.state.lock().group
     }
 
-    /// Whether the registry's founding is in this log, committed or not.
+    /// Whether this log contains the change that founded the cluster, committed or not.
     pub fn is_founded(&self) -> bool {
         self.inner.state.lock().is_founded
     }
@@ -435,8 +436,8 @@ impl LogStore {
         self.inner.state.lock().last_log_id()
     }
 
-    /// When the newest entry or snapshot that existed when the log was opened was written, in milliseconds
-    /// since 1970. Returns 0 if there was none.
+    /// The time, in milliseconds since 1970, at which the newest entry or snapshot was written. Only records
+    /// from before the log was opened count. Returns 0 if there was none.
     pub fn newest_entry_ms(&self) -> u64 {
         self.inner.newest_entry_ms
     }
@@ -543,8 +544,9 @@ impl LogStore {
         Ok(begun)
     }
 
-    /// Appends records, all or none. If `durable`, they are on the disk when this returns. Waits while the
-    /// disk is full: nothing is acknowledged then, and the other members go on without this node.
+    /// Appends either all of the records or none. If `durable` is true, the records are on the disk when this
+    /// function returns. The function waits while the disk is full. During that time this node acknowledges
+    /// nothing, and the other members continue without it.
     async fn write(&self, records: Vec<Record>, durable: bool) -> io::Result<()> {
         let _writing = self.wait_for_turn().await?;
         self.write_locked(records, durable).await

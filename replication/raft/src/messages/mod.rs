@@ -25,8 +25,8 @@ use sync::{Having, News};
 pub const SNAPSHOT_CHUNK_BYTES: u64 = 4 << 20;
 
 openraft::declare_raft_types!(
-    /// The metadata group's types for openraft. openraft 0.9, because 0.10 is still an alpha on the package
-    /// registry (2026-11).
+    /// The metadata group's types for openraft. The project uses openraft 0.9, because 0.10 is still an alpha
+    /// release (2026-11).
     pub TypeConfig:
         D = LoggedChange,
         R = LoggedOutcome,
@@ -168,11 +168,12 @@ pub struct Request {
     pub cluster: ClusterId,
     /// The question.
     pub question: Question,
-    /// The asking node's side.
+    /// The asking node's history, which lets the asked node detect a fork (two diverged histories).
     pub side: Side,
 }
 
-/// The information that shows which side of a fork a node is on, and which side wins.
+/// The information that shows whether the histories of two nodes have diverged (forked), and if so, which
+/// side wins.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub struct Side {
     /// The version of the node's registry.

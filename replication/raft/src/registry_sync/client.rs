@@ -28,7 +28,7 @@ type Heard = (NodeId, u64);
 /// A pending request to a member of the group. Resolves to the `MemberClient`, for reuse, and the answer.
 type Asking = Pin<Box<dyn Future<Output = (MemberClient, Result<Answer, RequestError>)> + Send>>;
 
-/// State that registry sync shares with the rest of this run.
+/// The state that the task that syncs the registry shares with the other tasks of this Raft instance.
 #[derive(Clone)]
 pub struct SyncClient {
     publisher: Publisher,
@@ -71,7 +71,7 @@ impl SyncClient {
         self.sync_source.lock().news_for(having, &self.newest(leader))
     }
 
-    /// The answer when nothing was new for a while.
+    /// The answer to a long poll that has timed out without any change of the registry.
     pub fn no_news(&self, leader: Option<NodeId>) -> News {
         self.sync_source.lock().no_news(&self.newest(leader))
     }

@@ -17,8 +17,8 @@ use crate::messages::sync::{Having, News, digest};
 use crate::publisher::{Decided, GroupState};
 use crate::settings::Settings;
 
-/// A node is behind when another one has had a newer registry for this long. Its sync source should have told
-/// it within a few milliseconds.
+/// A node counts as behind when another node has had a newer registry for this long. Normally, the member
+/// that the node polls (its sync source) delivers a change within a few milliseconds.
 const BEHIND_MS: u64 = 200;
 /// Pause after a question that was not answered.
 const RETRY_MS: u64 = 100;
@@ -129,7 +129,8 @@ impl SyncSchedule {
         self.ahead = self.ahead.filter(|ahead| ahead.version > registry.version);
         let is_due = |at_ms: u64| if now_ms >= at_ms { Ok(()) } else { Err(at_ms - now_ms) };
         let needs_sync = if !registry.is_founded() {
-            // A small cluster's leader sends the registry through Raft by itself.
+            // In a small cluster, the leader sends the registry to every node through Raft, so there is no
+            // need to ask at once.
             let is_large = situation.seeds.len() > GROUP_MEMBERS_MAX;
             if is_large { Ok(()) } else { is_due(started_ms + BEHIND_MS) }
         } else if !registry.is_in_group(self.me) || situation.version_of_raft < registry.version {
@@ -220,8 +221,8 @@ impl SyncSchedule {
         self.not_before_ms = now_ms + RETRY_MS + self.random.below(RETRY_MS as usize) as u64;
     }
 
-    /// Notes that the asked node is no sync source, because the leader sends the registry to all nodes
-    /// through Raft.
+    /// Notes that the asked node does not serve registry sync, because the leader sends the registry to all
+    /// nodes through Raft.
     pub fn on_refusal(&mut self, now_ms: u64) {
         self.asked = None;
         self.sync_source = None;
@@ -229,7 +230,8 @@ impl SyncSchedule {
         self.not_before_ms = now_ms + self.timeout_ms();
     }
 
-    /// How long Raft may lag behind other nodes before registry sync steps in.
+    /// How long this node's Raft may lag behind other nodes before this node fetches the registry from
+    /// another member instead.
     fn timeout_ms(&self) -> u64 {
         if self.raft_has_stopped { BEHIND_MS } else { self.settings.timeout_ms() }
     }
@@ -243,7 +245,8 @@ impl SyncSchedule {
         }
     }
 
-    /// A random member of the group, if possible not its leader, which has enough to do.
+    /// Chooses a random member of the metadata group to ask. The leader is avoided if possible, to reduce its
+    /// load.
     fn choose(&mut self, situation: &Situation<'_>, leader: Option<NodeId>) -> Option<NodeId> {
         let registry = &situation.newest.state.registry;
         let members = registry.voters.iter().chain(registry.learners.iter().flatten());

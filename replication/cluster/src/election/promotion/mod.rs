@@ -45,7 +45,7 @@ impl Rules {
     }
 }
 
-/// The election as the shard config has it, and how long the metadata leader has known of it.
+/// An election as recorded in the shard config, and how long the metadata leader has known of it.
 #[derive(Clone, Copy, Debug)]
 pub struct Election<'a> {
     /// The shard.
@@ -58,7 +58,8 @@ pub struct Election<'a> {
     pub candidate: Option<NodeId>,
     /// How long this metadata leader has known of the election.
     pub watched_ms: u64,
-    /// A majority of the voters grants the old master no more leases, and those granted before have run out.
+    /// A majority of the voters grants the old master no more leases, and the leases that they granted
+    /// earlier have expired.
     pub lease_expired: bool,
 }
 
@@ -69,8 +70,9 @@ pub struct MemberState {
     pub node: NodeId,
     /// The member's health, as the metadata leader sees it.
     pub health: Health,
-    /// The member was heard within the node timeout, by the leader or by a voter that passed its header on.
-    /// Its host has refused no connection since it last answered.
+    /// The member was heard within the node timeout, either by the metadata leader or by a voter that
+    /// forwarded the member's header to the leader. Also, the member's host has refused no connection since
+    /// the member last answered.
     pub heard: bool,
     /// `cluster-replica-no-failover yes`.
     pub no_failover: bool,
@@ -178,8 +180,8 @@ impl Election<'_> {
         if let Some(candidate) = self.candidate {
             return self.decide_forced(members, candidate);
         }
-        // Wait for all members except failed ones: a suspected member may be back in a moment and be the
-        // freshest.
+        // Wait for all members except failed ones, because a member that is only suspected may be back in a
+        // moment and have the most recent log.
         let all_answered =
             members.iter().filter(|s| s.health != Health::Failed).all(|s| self.answer(s).is_some());
         if !all_answered && self.watched_ms < rules.collect_ms_max() {
@@ -212,10 +214,10 @@ impl Election<'_> {
         }
     }
 
-    /// Whether the freshest in-sync member that has answered has every acknowledged write that still exists.
-    /// If an answering in-sync member has a trusted or synced log, it has all these writes, and the election
-    /// does not wait for failed members. Otherwise each member may have lost the end of its log, and the
-    /// election waits for all of them.
+    /// Whether the in-sync member with the most recent log, among those that have answered, holds every
+    /// acknowledged write that still exists. This is certain if one of the answering in-sync members has a
+    /// trusted or synced log, and the election then does not wait for failed members. Otherwise each member
+    /// may have lost the end of its log, and the election waits for all members.
     fn has_every_write(&self, members: &[MemberState]) -> bool {
         let is_trusted = |s: &MemberState| self.answer(s).is_some_and(|at| at.trusted || at.synced);
         self.all_in_sync(members, |s| self.answer(s).is_some())
@@ -223,10 +225,10 @@ impl Election<'_> {
                 && self.all_in_sync(members, |s| s.health == Health::Failed || self.reported(s).is_some())
     }
 
-    /// The in-sync member that has more of the log than all eligible members. It wins despite
-    /// `cluster-replica-no-failover`, because acknowledged writes would be lost otherwise. `None` unless an
-    /// in-sync member without that setting reports an incomplete or untrusted log: while such members are
-    /// merely unreachable, the shard waits for them.
+    /// The in-sync member whose log is longer than the logs of all eligible members. That member wins despite
+    /// its `cluster-replica-no-failover`, because acknowledged writes would be lost otherwise. Returns a
+    /// member only if an in-sync member without that setting has reported an incomplete or untrusted log. If
+    /// the members without the setting are merely unreachable, the shard waits for them.
     fn only_holder_of_writes(
         &self,
         members: &[MemberState],
@@ -279,7 +281,7 @@ impl Election<'_> {
         let is_sure =
             |at: LogReport| at.trusted || at.synced || self.shard_config.write_ack == WriteAck::Local;
         let wins = |s: &MemberState| self.answer(s).is_some_and(is_sure) && self.keeps_write_ack(candidate);
-        // The candidate's data need not be complete: the operator has said that there is nothing better.
+        // The candidate's data need not be complete, because the operator has accepted the loss of writes.
         let wins_with_loss = |s: &MemberState| {
             self.shard_config.loss_is_accepted()
                 && self.reported(s).is_some_and(|at| at.can_write)
@@ -297,8 +299,9 @@ impl Election<'_> {
         }
     }
 
-    /// What the member has reported about this shard's log after it raised its fence for this election. Such
-    /// a report is newer than the election, so an earlier PFAIL or FAIL of the member does not matter.
+    /// What the member has reported about this shard's log after it stopped accepting the old master's
+    /// records for this election. Such a report is newer than the start of the election, so an earlier PFAIL
+    /// or FAIL of the member does not matter.
     fn reported(&self, member: &MemberState) -> Option<LogReport> {
         member.positions.filter(|at| member.heard && at.shard == self.shard && at.fence >= self.epoch)
     }
@@ -311,7 +314,8 @@ impl Election<'_> {
 
     fn may_be_master(&self, rules: &Rules, member: &MemberState, positions: &LogReport) -> bool {
         let is_master = member.node == self.shard_config.master;
-        // No write was acknowledged without such a member, however long its stream has been down.
+        // Under `write-ack in-sync`, a member of the in-sync set holds every acknowledged write. So it is
+        // never too stale to win, however long its replication stream has been down.
         let is_never_stale = self.shard_config.write_ack == WriteAck::InSync
             && self.shard_config.in_sync.contains(&member.node)
             && positions.trusted;
@@ -325,8 +329,8 @@ impl Election<'_> {
         member.no_failover && member.node != self.shard_config.master
     }
 
-    /// Whether promoting this member breaks no promise of `write-ack`. Under `in-sync` only members of the
-    /// set are sure to have every acknowledged write.
+    /// Whether promoting this member keeps the guarantee of `write-ack`. Under `write-ack in-sync`, only
+    /// members of the in-sync set are sure to hold every acknowledged write.
     fn keeps_write_ack(&self, node: NodeId) -> bool {
         self.shard_config.write_ack == WriteAck::Local || self.shard_config.in_sync.contains(&node)
     }

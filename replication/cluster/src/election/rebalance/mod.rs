@@ -32,7 +32,7 @@ pub struct Rebalance {
     calm: Option<(u64, u64)>,
     /// The handover that was begun last.
     begun: Option<Move>,
-    /// The last master that a handover installed, and since when it has been master.
+    /// The node that the last handover made master, and since when it has been master.
     brought: Option<(NodeId, u64)>,
     failures: u32,
 }

@@ -52,7 +52,8 @@ struct Offsets {
     median_ms: Option<i64>,
 }
 
-/// Whether a node knows the time well enough to serve. Once it does, this stays so until the process ends.
+/// Whether a node knows the cluster's time well enough to serve. Once the node knows the time, it stays in
+/// that state until the process ends.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum Startup {
     #[default]
@@ -90,7 +91,8 @@ impl ClusterTime {
         self.offset_ms
     }
 
-    /// How far the machine's clock is ahead of the cluster's time, if it is [off](OFF_MS).
+    /// How far the machine's clock is ahead of the cluster's time. Returns `None` unless the two differ by at
+    /// least [`OFF_MS`].
     pub fn own_error_ms(&self) -> Option<i64> {
         Some(self.own?.offset_ms() - self.offset_ms?).filter(|error_ms| error_ms.unsigned_abs() >= OFF_MS)
     }
@@ -106,15 +108,16 @@ impl ClusterTime {
         matches!(self.startup, Startup::AwaitsThirdClock { .. })
     }
 
-    /// The clocks for the answer to the ping with this token.
+    /// The clock readings to send in the pong that answers the ping with this token.
     pub fn for_pong(&self, ping_token: u64) -> Option<PongClocks> {
         let OwnClocks { machine_ms, uptime_ms } = self.own?;
         let median_ms = self.median_ms.map(|offset_ms| uptime_ms.saturating_add_signed(offset_ms));
         Some(PongClocks { ping_token, machine_ms, median_ms })
     }
 
-    /// Notes the clocks in a member's pong. The member read them at some time during the round trip. So an
-    /// offset changes only as far as the pong proves it wrong, and a delayed pong does no harm.
+    /// Notes the clock readings in a member's pong. The member read its clocks at an unknown time during the
+    /// round trip, so the pong only gives a range for each offset. A stored offset is changed only as far as
+    /// needed to lie within that range. Therefore a delayed pong does no harm.
     pub fn on_pong(&mut self, registry: &Registry, sender: NodeId, clocks: PongClocks, round_trip_ms: u64) {
         let Some(own) = self.own else { return };
         self.follow(registry);
@@ -141,8 +144,8 @@ impl ClusterTime {
         self.follow(registry);
         let is_near_own = |offset_ms: &i64| offset_ms.abs_diff(own.offset_ms()) < OFF_MS;
         if registry.voters.len() < CLOCKS_MIN {
-            // If this node's own clock is wrong, the node keeps the cluster's time from when the cluster was
-            // larger.
+            // If this node's own clock is wrong, the node keeps using the cluster's time that it computed
+            // earlier, when the cluster had more members.
             (self.median_ms, self.offset_ms) = (None, self.offset_ms.filter(|kept_ms| !is_near_own(kept_ms)));
             if registry.nodes.contains_key(&me) {
                 self.startup = Startup::Done;

@@ -41,12 +41,14 @@ impl Detector<'_> {
         expired_after_ms(self.registry.durations.longest_lease_ms(self.timeout_ms))
     }
 
-    /// The host of `node` refuses connections to the node's bus port: the process has ended. Returns whether
-    /// the node was not suspected before. A host or network that is down refuses nothing, so the node timeout
-    /// is still needed for those. A firewall may refuse connections to a running node. Therefore a refusal
-    /// only makes an election begin sooner and decides nothing else.
+    /// Notes that the host of `node` refuses connections to the node's bus port, which suggests that the
+    /// process has ended. Returns whether the node is newly suspected. A host or network that is down refuses
+    /// no connections, so such failures are still detected by the node timeout. A firewall may refuse
+    /// connections to a running node. Therefore a refusal only makes an election begin sooner and decides
+    /// nothing else.
     pub fn on_connection_refused(&self, table: &mut NodeTable, node: NodeId) -> bool {
-        // A node that has not been heard since this node started may be starting, too.
+        // Ignore a node that has not been heard since this node started, because that node may still be
+        // starting too.
         let Some(peer) = table.get_mut(node).filter(|peer| peer.heard_ms.is_some()) else {
             return false;
         };
@@ -57,10 +59,10 @@ impl Detector<'_> {
         is_news
     }
 
-    /// Marks as suspected, and returns, the nodes that have left a ping unanswered for the node timeout.
-    /// Other messages from them do not prevent that. A node sends its answers and its own messages over one
-    /// connection, so if only the answers are missing, it does not receive this node's pings. A failed node
-    /// stays suspected.
+    /// Marks the nodes that have left a ping unanswered for the node timeout as suspected, and returns them.
+    /// A node is suspected even if other messages arrive from it. A node sends its answers and its own
+    /// messages over the same connection, so if only the answers are missing, that node does not receive this
+    /// node's pings. A failed node stays suspected.
     pub fn mark_suspected(&self, table: &mut NodeTable) -> Vec<NodeId> {
         let mut suspects = Vec::new();
         for (id, peer) in table.iter_mut() {
@@ -99,7 +101,8 @@ impl Detector<'_> {
         false
     }
 
-    /// The number of valid reports on the node of `peer` by other voters.
+    /// The number of other voters that have an unexpired report that they suspect the node that `peer`
+    /// describes.
     pub fn count_reports(&self, peer: &Peer) -> usize {
         peer.reports.iter().filter(|(reporter, said_ms)| self.is_valid(**reporter, **said_ms)).count()
     }
@@ -223,10 +226,10 @@ impl Detector<'_> {
         self.is_majority(self.voters_answering(table).count())
     }
 
-    /// Whether a majority of the voters answered pings that were sent within half the node timeout. Otherwise
-    /// this node may be the one that is cut off. Then it reports no suspicions, and it should not lead the
-    /// metadata group. Because of the shorter limit, it notices being cut off before it suspects any other
-    /// node.
+    /// Whether a majority of the voters answered pings that were sent within half the node timeout. If not,
+    /// this node may be the one that is cut off from the network. In that case it reports no suspicions, and
+    /// it should not lead the metadata group. The limit is only half the node timeout, so that this node
+    /// notices being cut off before it suspects any other node.
     pub fn is_answered(&self, table: &NodeTable) -> bool {
         self.is_majority(self.voters_answering_within(table, self.timeout_ms / 2).count())
     }

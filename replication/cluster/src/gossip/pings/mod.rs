@@ -19,8 +19,8 @@ const RANDOM_PING_EVERY_MS: u64 = 1000;
 const RANDOM_PING_SAMPLE: usize = 5;
 /// How often a voter pings every node in a small cluster, so that it notices a silent node at once.
 const VOTER_PING_EVERY_MS_MIN: u64 = 250;
-/// A voter's interval grows by this much per node of the cluster, so that it sends at most 250 pings a
-/// second.
+/// A voter's ping interval grows by this much per node of the cluster, so that the voter sends at most 250
+/// pings a second.
 const VOTER_PING_EVERY_MS_PER_NODE: u64 = 4;
 /// An unanswered ping is repeated after this time, or after a quarter of the node timeout if that is shorter.
 const REPEAT_PING_MS_MAX: u64 = 1000;
@@ -33,16 +33,17 @@ const FIRST_PING_REPEAT_MS: u64 = 200;
 const REPEAT_PING_MS_PER_UNHEALTHY: u64 = 10;
 /// Besides the suspected members, a message reports on a tenth of all members, but at least this many.
 const REPORTS_MIN: usize = 3;
-/// A message reports on at most this many members besides the suspected ones. Such reports only save pings:
-/// the registry says which nodes are members, and suspicions are always reported.
+/// A message reports on at most this many members besides the suspected ones. The limit is harmless, because
+/// reports on healthy members only let the receiver skip some pings. The registry says which nodes are
+/// members, and suspicions are always reported.
 const REPORTS_MAX: usize = 30;
 /// A message reports on at most this many suspected nodes.
 const SUSPECTS_MAX: usize = 100;
 
 /// How many times a master asks for a new lease in the time that one lease lasts.
 const RENEWALS_PER_LEASE: u64 = 4;
-/// In a cluster with at least this many nodes masters ask half as often, because every master asks every
-/// voter.
+/// In a cluster with at least this many nodes, masters renew their leases half as often. This limits the
+/// traffic, because every master asks every voter.
 const MANY_NODES: usize = 200;
 
 /// Which members a message reports on.
@@ -51,8 +52,8 @@ pub enum ReportScope {
     /// The message reports on a few random members. If the sender is a voter, it also reports on the members
     /// that the sender suspects.
     SomeMembers,
-    /// Only the members that a voter suspects. Pings that renew a lease are sent often, so they are kept
-    /// short.
+    /// The message reports only on the members that the sender suspects, if the sender is a voter. This keeps
+    /// the frequent pings that renew a lease short.
     SuspectsOnly,
 }
 
@@ -140,7 +141,8 @@ fn ping_is_due(detector: &Detector<'_>, table: &NodeTable, peer: &Peer) -> bool 
     let interval_ms = (VOTER_PING_EVERY_MS_PER_NODE * table.ids().len() as u64)
         .max(VOTER_PING_EVERY_MS_MIN)
         .min(longest_ms);
-    // Check `answered_ms` too: a node that others still hear might be unreachable from this voter.
+    // Check `answered_ms` too, because a node that other nodes still hear might be unreachable from this
+    // voter.
     ago(peer.sign_of_life_ms) >= interval_ms || ago(answered_ms) >= interval_ms.max(quarter_ms)
 }
 
@@ -197,9 +199,9 @@ pub fn reports_for(
         .collect()
 }
 
-/// The indexes of the members that a voter reports as suspected: first those that have not failed yet,
-/// because a majority still has to agree on them, then the failed ones. When there are too many for one
-/// message, each message starts with a random one.
+/// The indexes of the members that a voter reports as suspected. Members that are not marked FAIL yet come
+/// first, because a majority still has to agree that they have failed. The failed members follow. If there
+/// are too many members for one message, each message starts with a random one.
 fn suspects(table: &NodeTable, rng: &mut Random) -> Vec<usize> {
     let (mut open, mut settled): (Vec<_>, Vec<_>) =
         table.unhealthy().partition(|(_, peer)| peer.failed_ms.is_none());

@@ -27,11 +27,12 @@ pub const GROUP_MEMBERS_MAX: usize = 12;
 
 /// The voters that `registry` should have. `can_vote` tells whether a node is able to vote now.
 ///
-/// A voter that cannot vote stays only while no other node can take its vote. It is kept rather than dropped,
-/// because if more nodes stop, its return can help to restore the majority.
+/// A voter that cannot vote stays a voter only while no other node can take its vote. It is kept rather than
+/// dropped, because if more nodes stop, its return can help to restore the majority.
 ///
-/// A voter that can vote loses its vote only to spread the votes better, and only if `may_spread`: all voters
-/// have to be healthy. Otherwise its vote might go to a node that has just died together with another voter.
+/// A voter that can vote loses its vote only to spread the votes better over the zones, and only if
+/// `may_spread` is true, which requires that all voters are healthy. Otherwise the vote might go to a node
+/// that has just died together with another voter.
 pub fn desired_voters(
     registry: &Registry,
     can_vote: impl Fn(NodeId) -> bool,
@@ -48,7 +49,7 @@ pub fn desired_voters(
         zones.entry(&node.zone).or_default().push(node);
     }
     let seats = seats(&zones.values().map(Vec::len).collect::<Vec<_>>());
-    // With three zones or more, the loss of one must leave a majority.
+    // With three or more zones, a majority of the voters must survive the loss of any one zone.
     let in_zone_max = if zones.len() < 3 { seats } else { seats / 2 };
 
     // First the best node of each zone, then the second best of each, and so on. Nodes that cannot vote come
@@ -107,8 +108,9 @@ pub fn voters_without(
     (alive * 2 > to.len()).then_some(to)
 }
 
-/// The learners that `registry` should have; `None` while all nodes are members of the metadata group. Zones
-/// with the fewest members of the group come first, then present learners.
+/// The learners (non-voting members of the metadata group) that `registry` should have, or `None` while all
+/// nodes are members of the group. Nodes in the zones with the fewest members of the group are preferred, and
+/// then nodes that are already learners.
 pub fn desired_learners(registry: &Registry, is_alive: impl Fn(NodeId) -> bool) -> Option<BTreeSet<NodeId>> {
     if registry.nodes.len() <= GROUP_MEMBERS_MAX {
         return None;

@@ -21,8 +21,8 @@ use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
 
 use crate::registry::Registry;
 
-/// Answers wait while more slots than this are queued, or while the queued slots take more than
-/// `QUEUED_BYTES_MAX` of memory.
+/// The answers to clients' migration requests are delayed while more slots than this are queued, or while the
+/// queued slots take more than `QUEUED_BYTES_MAX` of memory.
 const QUEUED_SLOTS_MAX: usize = 512;
 const QUEUED_BYTES_MAX: u64 = 32 << 20;
 
@@ -149,7 +149,8 @@ impl MigrationQueue {
     ) -> Result<Admission, QueueError> {
         let SlotRequest { slot, to, position } = request;
         let to = registry.shard_of(to).map(|(shard, _)| shard).filter(|shard| *shard != own);
-        // The migration itself reports what is wrong with such a request.
+        // Do not queue an invalid request. Run the migration at once, which reports what is wrong with the
+        // request.
         let Some(to) = to.filter(|_| registry.slots.owner(slot) == Some(own)) else {
             return Ok(Admission::MoveFirst);
         };
@@ -179,7 +180,8 @@ impl MigrationQueue {
         if !self.queue.contains_key(&slot) {
             return Some(if owner == Some(to) { Ok(()) } else { Err(QueueError::Dropped) });
         }
-        // If the slot already has its new owner, the old owner is still deleting the keys.
+        // If the slot already has its new owner, keep waiting, because the old owner is still deleting the
+        // keys.
         let own = owner.filter(|owner| *owner != to)?;
         let mut own_slots = registry.slots.of_shard(own).flat_map(SlotRange::slots);
         let keeps_a_slot = own_slots.any(|slot| !self.queue.contains_key(&slot));
@@ -204,7 +206,8 @@ impl MigrationQueue {
         NextStep::Move { slots: SlotRange::fold(slots), to: registry.shards[&first.to].master }
     }
 
-    /// Notes how the last migration has ended: with the reason of its failure, or `None`.
+    /// Notes how the last migration has ended. `failure` is the reason why it failed, or `None` if it
+    /// succeeded.
     pub fn note_migration(&mut self, failure: Option<String>) {
         self.failure = failure.filter(|_| !self.queue.is_empty());
     }

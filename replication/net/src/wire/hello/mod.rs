@@ -45,8 +45,8 @@ use crate::wire::secrets::{Membership, Secrets, SharedSecrets};
 use crate::wire::start_book::StartBook;
 use crate::wire::tls::{self, TlsReader, TlsWriter};
 
-/// A hello that takes longer fails. It is long, because it includes the TLS handshake and several round
-/// trips, for each of which both processes have to get a processor.
+/// A handshake (hello) that takes longer than this fails. The limit is high because it includes the TLS
+/// handshake and several round trips, and for each round trip both processes have to be scheduled.
 pub const HELLO_TIME_MS: u64 = 10_000;
 
 /// Advice for the operator, appended to the error about a wrong secret.
@@ -70,7 +70,7 @@ struct Hello {
     proofs: Vec<ByteBuf>,
 }
 
-/// A process's incarnation claim, and its bus port.
+/// Which start of its node a process claims to be, and the process's bus port.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Start {
     incarnation: u64,
@@ -125,11 +125,11 @@ pub struct Identity {
     pub secrets: SharedSecrets,
     /// The certificate that the node presents, and the certificates that it accepts.
     pub certificates: Certificates,
-    /// This process's incarnation and its predecessors.
+    /// The number of this process start, and the earlier starts on the same data directory.
     pub start: StartClaim,
     /// The port of the node's bus, as it announces it.
     pub bus_port: u16,
-    /// The accepted incarnations of the other members.
+    /// For each other member, the process start that this node accepts as being that member.
     pub starts: StartBook,
     /// The format level of the node's cluster. Clones of the identity share this value.
     pub format_level: Arc<AtomicU16>,
@@ -144,7 +144,7 @@ impl Identity {
         Self { node, secrets, certificates, start, bus_port: 0, starts, format_level }
     }
 
-    /// The least format level that the other side must know.
+    /// The lowest format level that the other side must support.
     fn level_for(&self, kind: FrameKind) -> u16 {
         // Machines that were lost in a disaster must be able to learn about the recovered cluster, however
         // old their version is.
@@ -168,7 +168,8 @@ pub enum HelloError {
          that is in the other nodes' tls-ca-cert-file"
     )]
     Tls(rustls::Error),
-    /// The other side closed the connection. A listener that does not accept the proof gives no other answer.
+    /// The other side closed the connection. This is also how a listener rejects the dialer's proof of the
+    /// secret, because it sends no error.
     #[error(
         "the other node hung up during the handshake: it has stopped, has another cluster-secret, refuses \
          this node's certificate, or runs without cluster-enabled. {SAME_SECRET}"
@@ -223,7 +224,7 @@ pub enum HelloError {
         /// This process's incarnation, which the other node rejected.
         start: Incarnation,
     },
-    /// The other end claims a member's id, but this node does not accept its incarnation.
+    /// The other end claims a member's id, but this node does not accept that process as the member.
     #[error("the peer claims to be node {claimed}, but is not: {}", verdict_text(.verdict))]
     NotTheNode {
         /// The id that it claims.
@@ -238,7 +239,8 @@ impl From<io::Error> for HelloError {
         use ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
         match error.downcast::<rustls::Error>() {
             Ok(error) => Self::Tls(error),
-            // A listener that closes a connection with unread bytes resets it.
+            // If a listener closes a connection without having read all bytes, the connection is reset. So
+            // treat a reset as a hang-up.
             Err(error) => match error.kind() {
                 ConnectionReset | BrokenPipe | ConnectionAborted | UnexpectedEof => Self::HungUp,
                 _ => Self::Frame(error.into()),
@@ -313,13 +315,13 @@ impl std::fmt::Display for Claimed {
 pub struct Connection<R, W> {
     /// The node at the other end.
     pub peer: NodeId,
-    /// The peer's incarnation.
+    /// The number of the peer's process start.
     pub start: Incarnation,
     /// The port of the peer's cluster bus, as the peer announces it.
     pub bus_port: u16,
     /// The cluster of the node that was dialed. The dialing node does not reveal its own cluster.
     pub membership: Option<Membership>,
-    /// The highest format level that both programs know.
+    /// The highest format level that both nodes support.
     pub common_level: FormatLevel,
     /// The receiving half.
     pub reader: FrameReader<TlsReader<R>>,
@@ -501,7 +503,8 @@ fn check_start(me: &Identity, claimed: NodeId, start: &Start, ip: &str) -> Resul
     }
 }
 
-/// The proof that the side with this role knows the secret, in the TLS session with this channel binding.
+/// Computes the proof that the side with this `role` knows the secret. The proof is valid only in the TLS
+/// session with the channel binding `binding`.
 fn prove(secret: &[u8], role: &[u8], binding: &[u8; 32]) -> ByteBuf {
     ByteBuf::from(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), &[role, binding].concat()).as_ref())
 }
