@@ -1,5 +1,6 @@
-//! The arguments with which `holdfast wal diff` identifies an accident for `holdfast undo`. They name
-//! positions in the log, so they do not depend on a clock. They need no quoting in a shell.
+//! The arguments with which `holdfast wal diff` identifies an accident (an unwanted flush or deletion) for
+//! `holdfast undo`. The arguments name positions in the log, so they do not depend on a clock. They need no
+//! quoting in a shell.
 
 use std::fmt;
 use std::ops::Range;
@@ -45,7 +46,7 @@ impl Kind {
 /// A range of one shard's records: `SHARD/TIMELINE:FROM-END`.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// The beginning of the shard's id.
+    /// A prefix of the shard's id.
     shard: String,
     timeline: u64,
     /// Where the records begin and end.
@@ -53,7 +54,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// These records of this timeline.
+    /// Names the records with these LSNs in this timeline of the archive.
     pub fn new(timeline: TimelineId, lsns: Range<Lsn>) -> Self {
         Self { shard: short(timeline.shard), timeline: timeline.number, lsns }
     }
@@ -86,7 +87,8 @@ impl FromStr for Place {
     }
 }
 
-/// A writer as one word: `name/user@address`, with `%20` for a space and the like, or `unknown`.
+/// Formats the client that made a write as one shell word: `name/user@address`, or `unknown`. Special
+/// characters are percent-encoded, for example `%20` for a space.
 pub fn writer_word(writer: Option<&Writer>) -> String {
     let Some(Writer { address, user, name }) = writer else { return "unknown".to_owned() };
     let escaped = |text: &str| -> String {

@@ -14,8 +14,8 @@ use crate::print::print_line;
 use crate::restore_point::connect_to_masters;
 use crate::wait::{NO_TIMEOUT, wait_until};
 
-/// How long this command tolerates that a master reports an error, or is no longer master. The master retries
-/// every few seconds.
+/// How long this command keeps waiting while a master reports an error, or is no longer master. The master
+/// retries the repair every few seconds.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Arguments of `holdfast archive`.
@@ -62,7 +62,8 @@ pub fn archive(arguments: &ArchiveArguments) -> Result<()> {
     Ok(())
 }
 
-/// Waits for one master's repair. Only errors time out, as reading time grows with the archive's size.
+/// Waits for one master's repair. The timeout applies only while the master reports an error, because a
+/// successful repair takes longer the larger the archive is.
 fn wait(master: &mut NodeClient) -> Result<()> {
     let mut was_well = Instant::now();
     wait_until(NO_TIMEOUT, Duration::from_millis(100), || {

@@ -56,7 +56,7 @@ pub struct ArchiveOptions {
     pub node: NamedNode,
 }
 
-/// The option of every command that opens an archive.
+/// The `--archive-key-file` option, which every command that opens an archive accepts.
 #[derive(Args, Clone, Default)]
 pub struct KeyOption {
     /// The key file of an encrypted archive or backup; default: the node's `archive-key-file` setting
@@ -71,7 +71,8 @@ pub struct KeyOption {
 }
 
 impl KeyOption {
-    /// Opens the storage at this URL. `node` is a node's answer, which names the default key file.
+    /// Opens the storage at this URL. `node` is a node's reply to HF.ARCHIVE POSITION, which names the key
+    /// file to use if the command line gives none.
     ///
     /// # Errors
     /// When the URL or the key file cannot be used.
@@ -127,7 +128,7 @@ impl Position {
         node.call(&["HF.ARCHIVE", word]).map(Self)
     }
 
-    /// A field; empty if it is missing.
+    /// Returns a field of the reply, or an empty string if the field is missing.
     pub fn text(&self, field: &str) -> &str {
         self.0.get(field).map_or("", String::as_str)
     }
@@ -138,8 +139,8 @@ impl Position {
     }
 }
 
-/// Asks these masters to upload all acknowledged writes, and waits. Returns the reason for each master that
-/// has not done so.
+/// Asks these masters to upload all acknowledged writes to the archive, and waits for the uploads. Returns
+/// one error message for each master that has not finished its upload.
 pub fn bring_up_to_date(masters: &mut [NodeClient], url: &str) -> Vec<String> {
     let asked: Vec<_> = masters.iter_mut().map(|master| Position::ask(master, "UPLOAD")).collect();
     let began = Instant::now();
@@ -190,7 +191,7 @@ pub struct Archive {
     pub catalogs: Vec<Catalog>,
     /// The cluster of the node that was asked, if that node uploads to this archive.
     pub running: Option<ClusterId>,
-    /// The operator has named the cluster.
+    /// Whether the operator has chosen a cluster with `--cluster`.
     is_chosen: bool,
 }
 
@@ -215,7 +216,7 @@ impl ArchiveOptions {
                 );
             }
         }
-        // A node that does not answer is reported by the step that needs it.
+        // Ignore an error here. If the node does not answer, the later step that needs the node reports it.
         *into = target.data_address().unwrap_or_else(|_| target.address());
         if self.node.is_typed {
             self.node.login = target.login
@@ -310,12 +311,12 @@ impl Archive {
         Ok(self.catalogs.remove(0))
     }
 
-    /// The cluster whose data the operator means. `own` is the cluster of the node that the operator named.
-    /// Without --cluster, another cluster is chosen only if it is alone in the archive and that node does not
-    /// upload there.
+    /// Chooses the archived cluster whose data the operator wants. `own` is the cluster of the node that the
+    /// operator named. Without --cluster, a cluster other than `own` is chosen only if it is the only cluster
+    /// in the archive, and the named node does not upload to this archive.
     ///
     /// # Errors
-    /// When the operator has to choose.
+    /// When the operator has to choose with --cluster.
     pub fn meant(&self, own: Option<ClusterId>) -> Result<&Catalog> {
         match (self.catalogs.iter().find(|catalog| Some(catalog.cluster) == own), &self.catalogs[..]) {
             (Some(catalog), _) => Ok(catalog),
@@ -329,7 +330,7 @@ impl Archive {
         }
     }
 
-    /// If a cluster matches `is_meant`, drops the others.
+    /// If any cluster in the archive matches `is_meant`, drops the clusters that do not match.
     pub fn prefer(&mut self, is_meant: impl Fn(&Catalog) -> bool) {
         if self.catalogs.iter().any(&is_meant) {
             self.catalogs.retain(is_meant);

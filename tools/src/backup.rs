@@ -70,7 +70,8 @@ pub fn backup(arguments: &BackupArguments) -> Result<()> {
     Ok(())
 }
 
-/// `holdfast restore-point --keep`: a backup with the restore point's name, in the archive.
+/// `holdfast restore-point --keep`: stores a backup in the cluster's archive, under the name of the restore
+/// point.
 ///
 /// # Errors
 /// As [`backup`], and when the cluster has no archive or the name is taken.
@@ -145,8 +146,9 @@ fn make(
 }
 
 impl Backup {
-    /// Stores one master's objects until they reach the restore point, or another master has failed. Returns
-    /// its shard, and the number of its timeline.
+    /// Receives one master's objects and stores them, until they cover the log up to the restore point, or
+    /// until the backup of another master has failed. Returns the master's shard, and the number of its
+    /// timeline.
     fn receive(&self, master: &mut NodeClient) -> Result<Option<(ShardBytes, u64)>> {
         master.set_answer_timeout(TIMEOUT)?;
         let mut shard = None;

@@ -13,7 +13,8 @@ use crate::client::nodes::{NodeClient, NodeLine, address_text};
 use crate::print::{Colour, Painter, print_line, table};
 use crate::runtime::in_parallel;
 
-/// A change waits for the metadata group, which may be electing its leader.
+/// The timeout is long because a change of a setting waits for the metadata group, which may be electing its
+/// leader.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of `holdfast config`.
@@ -62,11 +63,11 @@ struct Setting {
     value: String,
     /// `stored`, `CONFIG SET`, `file` or `default`.
     origin: String,
-    /// The value in the node's file or options, if they have one.
+    /// The value from the node's configuration file or command line, if either sets this directive.
     in_file: Option<String>,
 }
 
-/// All directives that have an effect and are no secrets, by name.
+/// Reads the node's settings, by name. Secrets and directives without effect are left out.
 fn settings_of(node: &mut NodeClient) -> Result<BTreeMap<String, Setting>> {
     let rows: Vec<(String, String, String, Option<String>)> = node.call(&["HF.CONFIG", "LIST"])?;
     Ok(rows

@@ -1,4 +1,4 @@
-//! Ctrl-C and SIGTERM, for `holdfast up`, which stops its nodes before it ends.
+//! Catches Ctrl-C and SIGTERM, so that `holdfast up` can stop its nodes before it exits.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

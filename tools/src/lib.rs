@@ -6,7 +6,7 @@
 
 /// Makes new files private to their owner.
 mod permissions;
-/// Threads, time, connections and output, as far as a simulation replaces them.
+/// Wrappers for threads, time, connections and output, which a simulation can replace.
 mod runtime;
 /// Waits for a condition, and retries.
 mod wait;
@@ -16,7 +16,7 @@ mod print;
 pub mod client;
 /// A progress bar for reading a log.
 mod progress;
-/// Notes Ctrl-C and SIGTERM.
+/// Records that Ctrl-C or SIGTERM was received.
 mod interrupt;
 /// Finds a cluster's archive, and asks the masters to bring it up to date.
 mod archives;
@@ -53,7 +53,7 @@ mod up;
 mod salvage;
 /// `holdfast cli`: sends commands.
 mod cli;
-/// The examples with which each help ends.
+/// The examples at the end of each command's help.
 mod examples;
 /// Manual pages and completions, for packages.
 mod manuals;
@@ -124,7 +124,7 @@ enum Verb {
     WriteManuals { folder: PathBuf },
 }
 
-/// The whole command line, with its helps.
+/// The definition of the whole command line, including the help texts.
 fn command() -> clap::Command {
     examples::add_to(Arguments::command(), "")
 }

@@ -27,7 +27,7 @@ pub fn confirm_by(answer: &str, yes: bool, input: &mut dyn BufRead, out: &mut dy
     Ok(())
 }
 
-/// A text as one word for a shell.
+/// Quotes a text, if necessary, so that a shell reads it as one word.
 pub fn shell_word(text: &str) -> String {
     if text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.,:/=@%+*".contains(letter)) {
         text.to_owned()
@@ -55,9 +55,9 @@ pub fn counted(count: u64, noun: &str) -> String {
 pub enum Colour {
     /// No colour.
     Plain,
-    /// Everything is well.
+    /// For states that are healthy.
     Green,
-    /// Worth a look.
+    /// For warnings.
     Yellow,
     /// Something is broken.
     Red,
@@ -72,7 +72,7 @@ pub struct Painter {
 }
 
 impl Painter {
-    /// For standard output.
+    /// Creates a painter that uses colours if standard output supports them.
     pub fn for_stdout() -> Self {
         Self { on: std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none() }
     }

@@ -23,8 +23,9 @@ pub struct WalkProgress {
 }
 
 impl WalkProgress {
-    /// Progress through all segments that were found. The end of an open log is not known yet, so its durable
-    /// watermark is used.
+    /// Creates a progress bar that covers all segments that were found. If the log is still being written,
+    /// its end is not known yet, so the bar ends at the last position that is known to be synced (the durable
+    /// watermark).
     pub fn through(found: &FoundLog) -> Self {
         let first_lsn = found.segments.first().map_or(Lsn::ZERO, |segment| segment.header.first_lsn);
         let last_lsn = found.segments.last().map_or(Lsn::ZERO, |segment| segment.header.first_lsn);

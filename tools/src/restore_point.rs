@@ -52,8 +52,8 @@ pub(crate) fn connect_to_masters(node: &NamedNode) -> Result<Vec<NodeClient>> {
     all.iter().map(|(host, port)| NodeClient::connect(host, *port, login)).collect()
 }
 
-/// Returns the masters, the first master's answer, and their archive. Checks that the restore point's name is
-/// not in use in that archive.
+/// Returns connections to the masters, the first master's reply to HF.ARCHIVE POSITION, and the masters'
+/// archive. Checks that the restore point's name is not in use in that archive.
 pub(crate) fn prepare(
     arguments: &RestorePointArguments,
 ) -> Result<(Vec<NodeClient>, Position, std::sync::Arc<dyn Objects>)> {
@@ -105,7 +105,7 @@ pub fn restore_point(arguments: &RestorePointArguments) -> Result<()> {
     Ok(())
 }
 
-/// Writes a restore point, if the archive has all that it needs.
+/// Writes a restore point, after checking that the archive contains everything that is needed to restore it.
 pub(crate) fn store(
     objects: &std::sync::Arc<dyn Objects>,
     cluster: ClusterId,
@@ -118,7 +118,8 @@ pub(crate) fn store(
     Ok(objects.put(&name, contents::encode(&name, restore_point))?)
 }
 
-/// The ends of the masters' logs at one point in time, and for how long writes have waited.
+/// Pauses writes on all masters, and reads the ends of their logs. Returns these ends as a restore point, and
+/// how long the pause lasted.
 pub(crate) fn present_point_in_time(masters: &mut [NodeClient]) -> Result<(RestorePoint, Duration)> {
     for master in &mut *masters {
         let is_free = Position::ask(master, "POSITION")?.number("paused") == 0;

@@ -56,7 +56,8 @@ struct OtherMember {
     answers: bool,
 }
 
-/// Prints what is lost. With `--accept-loss`, makes the rest the node's data.
+/// Prints what is lost. With `--accept-loss`, rewrites the directory so that the node starts with the data
+/// that is left.
 ///
 /// # Errors
 /// When the directory is in use or its log is not damaged, when another member that has the data is
@@ -178,7 +179,8 @@ fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Lets a node start on a directory from before its last start, unless another member has newer data.
+/// Handles a data directory that is an old copy, from before the node's last start. The node is allowed to
+/// start on it, unless another member has newer data.
 fn accept_outdated(dir: &Path, others: &[OtherMember], accept_loss: bool, out: &mut dyn Write) -> Result<()> {
     writeln!(
         out,
@@ -244,7 +246,8 @@ fn repair_from_member(dir: &Path, other: &Path, out: &mut dyn Write) -> Result<(
     Ok(())
 }
 
-/// The other members of the node's shard. `None` when its metadata are damaged or gone; then `out` says so.
+/// Returns the other members of the node's shard. If the node's metadata are damaged or missing, prints that
+/// to `out` and returns `None`.
 fn others(dir: &Path, out: &mut dyn Write) -> Result<Option<Vec<OtherMember>>> {
     let data = DataDir::open_offline(dir)?;
     let identity = data.identity();

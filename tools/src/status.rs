@@ -1,5 +1,6 @@
-//! `holdfast status`: answers an operator's two questions. Are we safe now, and how far are we from trouble?
-//! All nodes are asked at once, so that a node that hangs delays the result by at most a second.
+//! `holdfast status`: tells the operator whether the data is safe now, and how close the cluster is to its
+//! limits, such as memory and disk space. All nodes are asked at once, so that a node that hangs delays the
+//! result by at most a second.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
@@ -51,8 +52,8 @@ pub struct StatusArguments {
     node: NamedNode,
 }
 
-/// Prints whether anything needs attention, how far the cluster is from trouble, and a row for each node. The
-/// exit code is 1 when something needs attention.
+/// Prints whether anything needs attention, how close the cluster is to its limits, and a row for each node.
+/// The exit code is 1 when something needs attention.
 ///
 /// # Errors
 /// When no node answers at the address.
@@ -84,7 +85,8 @@ error
 }
     });
     let mut entry = entry?.at_own_port(login)?;
-    // This also fails early for a user without permissions, who would see all nodes as dead.
+    // This request also makes the command fail early for a user without permissions. Otherwise all nodes
+    // would appear dead to that user.
     if !entry.is_in_cluster_mode()? {
         return Ok(ClusterState::for_lone_node(host, port, entry.fields(&["INFO", "everything"])?));
     }
@@ -277,7 +279,7 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     }
     let mut rows: Vec<_> = cluster.nodes.iter().map(|node| row(node, wide)).collect();
     if cluster.replica_set.is_some() {
-        // Users of a replica set never see slots.
+        // Hide the slots column, because slots mean nothing to the users of a replica set.
         head.remove(SLOTS_COLUMN);
         rows.iter_mut().for_each(|row| drop(row.remove(SLOTS_COLUMN)));
     }
@@ -294,7 +296,8 @@ fn ways_out(cluster: &ClusterState) -> String {
     };
     let has_successor =
         |node: &Node| cluster.nodes.iter().any(|other| other.master == node.master && may_succeed(other));
-    // `accept-loss` is refused for all but the member with the longest log.
+    // Suggest `accept-loss` only for the member with the longest log, because the cluster refuses it for the
+    // others.
     let is_behind = |node: &Node| {
         cluster.nodes.iter().any(|other| other.master == node.master && other.written_lsn > node.written_lsn)
     };
@@ -312,7 +315,7 @@ fn ways_out(cluster: &ClusterState) -> String {
         };
         format!("{address} {choice}:\n  holdfast cluster accept-loss {address}\n")
     };
-    // The replicas of a shard are adjacent. Name only one of those with equal logs.
+    // The replicas of a shard are adjacent in the list. If several of them have equal logs, name only one.
     let mut waiting: Vec<&Node> = cluster.nodes.iter().filter(waits).collect();
     waiting.dedup_by(|a, b| a.master == b.master);
     waiting.into_iter().map(line).collect()

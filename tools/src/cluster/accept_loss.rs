@@ -14,7 +14,7 @@ use crate::client::login::Login;
 use crate::client::nodes::{NodeClient, NodeLine};
 use crate::print::confirm;
 
-/// CLUSTER FAILOVER answers within ten seconds.
+/// The timeout for the node's reply. It leaves a margin, because CLUSTER FAILOVER can take ten seconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The command that is sent to the node. Without YES it only reports what would be lost.
 const COMMAND: [&str; 5] = ["CLUSTER", "FAILOVER", "TAKEOVER", "ACCEPT-LOSS", "YES"];

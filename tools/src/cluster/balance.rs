@@ -22,9 +22,9 @@ use crate::client::nodes::{NodeClient, NodeLine, parse_address};
 use crate::status;
 use crate::wait::{NO_TIMEOUT, wait_until};
 
-/// Slots per CLUSTER MIGRATESLOTS. The progress bar advances after each.
+/// Number of slots that one CLUSTER MIGRATESLOTS command moves. The progress bar advances after each command.
 const SLOTS_AT_ONCE: usize = 1024;
-/// Slots that one letter of the drawing stands for.
+/// Number of slots that one letter represents in the printed diagram of slot owners.
 const SLOTS_PER_LETTER: usize = 256;
 /// Number of slots of a cluster.
 const SLOTS: usize = holdfast_ids::SLOT_COUNT as usize;
@@ -49,16 +49,16 @@ pub struct RebalanceArguments {
     copies: CopiesOption,
 }
 
-/// The option of all commands that move slots.
+/// The `--force` option, which all commands that move slots accept.
 #[derive(Args, Clone, Copy)]
 struct CopiesOption {
-    /// Move slots also to a shard that has fewer copies, or has them on fewer machines
+    /// Move slots even to a shard that keeps fewer copies of the data, or keeps its copies on fewer machines
     #[arg(long)]
     force: bool,
 }
 
 impl CopiesOption {
-    /// As [`find_shortfall`], unless the operator accepts fewer copies.
+    /// Calls [`find_shortfall`], unless the operator has accepted fewer copies with `--force`.
     fn shortfall(self, cluster: &NamedNode, routes: &[Route<'_>]) -> Result<Option<Shortfall>> {
         if self.force { Ok(None) } else { find_shortfall(cluster, routes) }
     }
@@ -72,10 +72,10 @@ pub struct AddArguments {
     /// The new node: it must run, be empty, and have the cluster's secret
     #[arg(value_name = "HOST:PORT")]
     node: String,
-    /// In a cluster: add it as a replica, of a master whose copies are on other machines
+    /// In a cluster: add the node as a replica of a master whose existing copies are on other machines
     #[arg(long)]
     replica: bool,
-    /// In a cluster: add it as a replica of this master
+    /// In a cluster: add the node as a replica of this master
     #[arg(long, value_name = "HOST:PORT")]
     replica_of: Option<String>,
     #[command(flatten)]
@@ -142,7 +142,7 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     )?;
     new.check_own_port()?;
     let id: String = new.call(&["CLUSTER", "MYID"])?;
-    // The next commands wait for the node's disk, and for the metadata group.
+    // Use a longer timeout, because the next commands wait for the node's disk and for the metadata group.
     new.set_answer_timeout(JOIN_TIMEOUT)?;
     let mut known = cluster.connect()?;
     ensure!(
@@ -195,8 +195,8 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
             !is_replica_set || new.cluster_nodes()?.iter().all(|line| line.id != id || line.slots.is_empty()),
             "{node} is the master of a replica set of its own. Nothing was changed. Start the new member with an empty directory"
         );
-        // Every master must have the same functions. Otherwise clients could no longer call theirs after a
-        // slot has migrated.
+        // Every master must have the same function libraries. Otherwise clients could no longer call their
+        // functions after a slot has migrated.
         if !is_replica_set && new.replica_set()?.is_none() {
             match copy_functions(&mut known, &mut new) {
                 // With `min-replicas-to-write`, the node accepts no write until it has replicas. The
@@ -208,8 +208,9 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         let was_alone = known.cluster_nodes()?.len() == 1;
         known.set_answer_timeout(JOIN_TIMEOUT)?;
         known.meet(&mut new)?;
-        // The new node must know that it is a member, too: slots can only move to a node that reports itself
-        // as a master of this cluster. A lone node without keys is itself the one that joins.
+        // Wait until the new node also knows that it is a member, because slots can only move to a node that
+        // reports itself as a master of this cluster. If the node named with `--node` is a lone node without
+        // keys, that node is the one that joins.
         let is_serving = wait_until(JOIN_TIMEOUT, POLL_INTERVAL, || {
             Ok(is_member(&mut known)?
                 && serves(&mut new, known.cluster_nodes()?.len())?
@@ -362,7 +363,7 @@ impl Plan {
         Ok(Self { migrations: plan(&masters), masters })
     }
 
-    /// The source and the target of each migration.
+    /// The source master and the target master of each migration.
     fn routes(&self) -> Vec<Route<'_>> {
         let node = |index: usize| &self.masters[index].node;
         self.migrations.iter().map(|one| Route { from: node(one.from), to: node(one.to) }).collect()
@@ -401,7 +402,8 @@ impl Plan {
             }
             for slots in one.slots.chunks(SLOTS_AT_ONCE) {
                 bar.set_message(format!("({} → {})", from.address(), to.address()));
-                // Check again, because the target may have lost a replica while the earlier slots moved.
+                // Check the number of copies again, because the target may have lost a replica while the
+                // earlier slots moved.
                 check_copies(cluster, copies, &[route])
                     .and_then(|()| move_slots(&mut source, &to.id, slots))
                     .with_context(|| {
@@ -431,7 +433,7 @@ fn move_slots(source: &mut NodeClient, to: &str, slots: &[u16]) -> Result<()> {
     let shown = ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect::<Vec<_>>().join(" ");
     wait_until(NO_TIMEOUT, POLL_INTERVAL, || {
         let migrations: Vec<BTreeMap<String, String>> = source.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?;
-        // The newest migration comes first.
+        // The node lists its newest migration first.
         let is_this =
             |one: &&BTreeMap<String, String>| one["slot_ranges"] == shown && one["target_node"] == to;
         let this =
@@ -469,7 +471,7 @@ fn masters(known: &mut NodeClient, weights: &[(String, f64)]) -> Result<Vec<Mast
     Ok(masters)
 }
 
-/// The fewest migrations after which each master has its share.
+/// Plans the smallest number of migrations that gives each master its share of the slots.
 fn plan(masters: &[Master]) -> Vec<PlannedMigration> {
     let owners: Vec<(&[u16], f64)> =
         masters.iter().map(|master| (master.slots.as_slice(), master.weight)).collect();
@@ -494,8 +496,8 @@ fn letter(master: usize) -> char {
     letters.clone().cycle().nth(master % letters.count()).unwrap_or('?')
 }
 
-/// Prints the slots as rows of letters, before and after the migrations. Each letter is the master that has
-/// most of these slots.
+/// Prints the slots as rows of letters, before and after the migrations. Each letter represents a block of
+/// slots, and identifies the master that owns most of that block.
 fn print_distribution(
     masters: &[Master],
     [before, after]: &[Vec<Option<usize>>; 2],
@@ -526,7 +528,7 @@ fn print_distribution(
     Ok(())
 }
 
-/// Ascending slots as ranges.
+/// Merges a sorted list of slots into ranges.
 fn ranges(slots: &[u16]) -> Vec<(u16, u16)> {
     let mut ranges: Vec<(u16, u16)> = Vec::new();
     for &slot in slots {

@@ -33,7 +33,8 @@ pub struct CheckRestartArguments {
     logins: Logins,
 }
 
-/// The login of a command that runs before each upgrade, also while the password is being changed.
+/// Login options with a fallback password. They are for commands that run before each upgrade, and so must
+/// also work while the password is being changed.
 #[derive(Args)]
 pub(super) struct Logins {
     #[command(flatten)]
@@ -59,7 +60,7 @@ impl Logins {
     }
 }
 
-/// What a list of nodes says about their cluster.
+/// The state of a cluster, as reported by the nodes that were named on the command line.
 pub(super) struct Survey {
     /// The cluster, as the node that knows the most members reports it.
     pub cluster: ClusterState,
@@ -168,7 +169,8 @@ pub(super) fn survey(addresses: &[String], login: &Login) -> Result<Option<Surve
     Ok(Some(Survey { cluster, ids: ids.into_iter().map(Result::ok).collect() }))
 }
 
-/// `named` has each node's address, and its id if it answers.
+/// Fails if restarting these nodes in this order is unsafe. `named` contains each node's address, and its id
+/// if the node answers.
 fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
     let unnamed = || cluster.nodes.iter().filter(|node| named.iter().all(|(_, id)| *id != Some(&node.id)));
     let is_well = |id: Option<&str>| cluster.nodes.iter().any(|node| Some(&*node.id) == id && node.is_well);

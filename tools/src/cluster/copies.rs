@@ -81,8 +81,9 @@ pub(super) fn find_shortfall(cluster: &NamedNode, routes: &[Route<'_>]) -> Resul
     settled.or_else(|_| look())
 }
 
-/// All members of the source count, because a replica that restarts still has the keys on its disk. Of the
-/// target's replicas only those in sync count, because the migration waits for no others.
+/// Compares the number of copies at the source and at the target of a migration. All members of the source
+/// shard count, because a replica that restarts still has the keys on its disk. At the target only the
+/// replicas that are in sync count, because the migration does not wait for the others.
 fn shortfall(nodes: &[Node], Route { from, to }: Route<'_>) -> Result<Option<Shortfall>> {
     let members = |master: &NodeLine| {
         let is_member = |node: &&Node| *node.master.as_ref().unwrap_or(&node.id) == master.id;
@@ -98,7 +99,7 @@ fn shortfall(nodes: &[Node], Route { from, to }: Route<'_>) -> Result<Option<Sho
     let has_all_writes = |node: &&Node| node.is_copy || node.id == to.id && node.is_alive;
     let now = count(&source);
     let in_sync = count(&Vec::from_iter(target.iter().copied().filter(has_all_writes)));
-    // Only a node that answers reports its machine.
+    // The machines are known only if all nodes answer, because each node reports its own machine.
     let are_machines_known = source.iter().chain(&target).all(|node| node.stats.is_some());
     let lacks_members =
         target.len() < source.len() || are_machines_known && count(&target).are_fewer_than(now);

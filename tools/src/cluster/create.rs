@@ -99,7 +99,8 @@ fn is_formed(nodes: &[NodeToJoin]) -> Result<bool> {
     check_no_strangers(nodes).map(|()| false)
 }
 
-/// Refuses members that have other slots or another master than an interrupted run would have left.
+/// Fails if a member already has slots or a master, unless they are the ones that an interrupted run of this
+/// same command would have assigned.
 fn check_shard(nodes: &[NodeToJoin], members: &[usize], (first, last): (u32, u32)) -> Result<()> {
     let master = &nodes[members[0]].own.id;
     for NodeToJoin { client, own, .. } in members.iter().map(|&at| &nodes[at]) {

@@ -90,8 +90,8 @@ fn is_formed(nodes: &[NodeToJoin]) -> Result<bool> {
     Ok(false)
 }
 
-/// The index of the node that has the data, or that an interrupted run has chosen. Otherwise the index of the
-/// first node that can hold data.
+/// Returns the index of the node that becomes master. That is the node that has the data, or the node that an
+/// interrupted run has chosen. If there is neither, it is the first node that is not a witness.
 fn choose_master(nodes: &mut [NodeToJoin]) -> Result<usize> {
     let mut owners = Vec::new();
     for (at, node) in nodes.iter_mut().enumerate().filter(|(_, node)| node.own.master.is_none()) {

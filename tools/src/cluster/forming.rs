@@ -17,7 +17,8 @@ use crate::wait;
 
 /// How long one step may take once all nodes answer.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long to wait for all voters. Some layouts have fewer voters, and still serve.
+/// How long to wait until the cluster has its full number of voters. Some layouts never reach that number,
+/// but still serve clients.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The field of CLUSTER INFO with the voters' ids.
 const VOTERS_FIELD: &str = "cluster_metadata_voters";
@@ -29,7 +30,7 @@ pub(crate) struct NodeToJoin {
     /// The members of the node's current cluster.
     pub members: Vec<NodeLine>,
     pub machine: String,
-    /// Its `replica-set`.
+    /// The node's `replica-set` setting.
     pub replica_set: Option<String>,
     /// Why the node does not join a cluster automatically.
     obstacle: Option<Obstacle>,
@@ -45,7 +46,8 @@ impl NodeToJoin {
         let members = client.cluster_nodes()?;
         let own = members.iter().find(|line| line.has("myself")).cloned();
         let own = own.with_context(|| format!("{address} is still starting"))?;
-        // Without `cluster-zone` a node's machine is its address, which it learns only from other nodes.
+        // Without `cluster-zone`, a node's machine is identified by the node's address. A node learns its
+        // address only from other nodes.
         let mut info = client.fields(&["CLUSTER", "INFO"])?;
         let zone = info.remove("cluster_my_zone");
         let obstacle = obstacle_of(&own.id, &info);
@@ -116,7 +118,8 @@ pub(super) fn share(index: u32, count: u32) -> (u32, u32) {
     (bound(index), bound(index + 1) - 1)
 }
 
-/// Joins all nodes into one cluster, the existing one if there is any: two clusters cannot be merged.
+/// Joins all nodes into one cluster. If some of the nodes already form a cluster, the others join that one,
+/// because two clusters cannot be merged.
 fn meet_all(nodes: &mut [NodeToJoin]) -> Result<()> {
     let mut nodes: Vec<&mut NodeToJoin> = nodes.iter_mut().collect();
     nodes.sort_by_key(|node| (node.members.len() == 1, node.own.id.clone()));
@@ -217,7 +220,8 @@ fn count_known(nodes: &str) -> usize {
     parse_nodes(nodes).iter().filter(|line| line.has("myself") || !line.host.is_empty()).count()
 }
 
-/// Collects the cluster's state over the named addresses, because the announced ones may need TLS.
+/// Collects the cluster's state. It connects to the addresses from the command line, because the addresses
+/// that the nodes announce may require TLS.
 fn state_of(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
     let mut info = nodes[0].client.fields(&["CLUSTER", "INFO"])?;
     let lines = nodes[0].client.cluster_nodes()?;

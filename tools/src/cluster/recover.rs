@@ -188,7 +188,8 @@ fn surviving(registry: &Registry, me: NodeId, arguments: &RecoverArguments) -> R
     );
     let named =
         |names: &[String]| names.iter().map(|name| find(registry, name)).collect::<Result<BTreeSet<_>>>();
-    // This node may share its name with the member that it replaces.
+    // Ignore names in `--keep` that match this node. Such a name may be ambiguous, because this node may have
+    // the same address as a member that it replaces.
     let is_other = |name: &&String| !is_named(&registry.nodes[&me], name);
     let others = Vec::from_iter(arguments.keep.iter().filter(is_other).cloned());
     let keep = named(&others)?;

@@ -11,8 +11,8 @@ use holdfast_server::health::waits;
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine};
 
-/// How long the nodes may take to decide. The member's vote may first have to move to another node, and that
-/// waits for a node timeout.
+/// How long the nodes may take to decide on the removal. If the member is a voter, its vote must first move
+/// to another node, which can take a whole node timeout.
 pub(super) const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Arguments of `holdfast cluster remove`.
@@ -70,7 +70,7 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
              follow. If {source} is permanently gone, run holdfast standby end"
         );
     }
-    // A node forgets neither itself nor its master.
+    // Choose a node that can run CLUSTER FORGET: a node cannot forget itself or its own master.
     let may_forget = |line: &&NodeLine| {
         line.id != leaving.id && line.master.as_ref() != Some(&leaving.id) && !line.has("fail")
     };

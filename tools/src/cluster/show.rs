@@ -40,7 +40,8 @@ fn ago(ms: u64) -> String {
     }
 }
 
-/// The nodes, shards, epochs and in-sync sets that a node knows, and how old this knowledge is.
+/// Describes the nodes, shards, epochs and in-sync sets that a node's directory records, and how old this
+/// information is.
 pub fn known(known: &KnownMetadata, me: NodeId, now_ms: u64) -> String {
     let registry = &known.registry;
     let mut text = String::new();
@@ -95,7 +96,7 @@ pub fn known(known: &KnownMetadata, me: NodeId, now_ms: u64) -> String {
     text
 }
 
-/// What becomes of each shard, and what may be lost.
+/// Describes what the recovery would do with each shard, and which data may be lost.
 pub fn plan(known: &KnownMetadata, after: &Recovered, now_ms: u64) -> String {
     let registry = &known.registry;
     let mut text = String::from("\nWhat the recovery does with each shard:\n");

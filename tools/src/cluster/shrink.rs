@@ -1,5 +1,5 @@
 //! `holdfast cluster shrink`: removes all members of a replica set except the named ones. It changes nothing
-//! if there are no more members than names, so it can run before every upgrade of a deployment.
+//! unless the set has more members than were named, so it can run before every upgrade of a deployment.
 
 use std::io::Write;
 

@@ -1,5 +1,5 @@
-//! Copies a key in chunks, with the commands of its type. This is for targets that reject the source's
-//! payload, for example because a newer Redis made it.
+//! Copies a key in chunks, with the ordinary commands of its type, such as HSET or RPUSH. This is for targets
+//! that reject the source's DUMP payload, for example because a newer Redis made it.
 //!
 //! The chunks are collected under a temporary name in the same slot. The complete key is renamed in one step.
 //! So a cancelled import leaves no partial key, and keeps the target's old value. The temporary key expires.
@@ -71,7 +71,7 @@ pub(super) fn copy(
         }
     });
     if !matches!(copied, Ok(true)) && chunks.has_begun {
-        // If this fails too, the temporary key expires.
+        // Ignore an error: if the deletion fails too, the temporary key expires by itself.
         chunks.target.run(&[command("DEL", &chunks.name)]).ok();
     }
     copied
@@ -169,7 +169,7 @@ struct ChunkedCopy<'t, 's> {
     /// The newest chunk, held back until the next one comes. A small key has only one chunk, which is sent in
     /// the same batch as the rename.
     waiting: Vec<Cmd>,
-    /// A chunk has been sent.
+    /// Whether at least one chunk has been sent.
     has_begun: bool,
 }
 
@@ -264,8 +264,8 @@ fn name_beside(name: &[u8]) -> Vec<u8> {
     // The process id is not unique enough: in containers, every import may have the same one.
     let suffix = format!(":import-{:016x}", RandomState::new().build_hasher().finish());
     let beside = |tag: Vec<u8>| [name, suffix.as_bytes(), b"{", tag.as_slice(), b"}"].concat();
-    // Nearly every name works as its own hash tag, or has a tag that also applies here. Where braces prevent
-    // that, search for a number that gives the same slot.
+    // For nearly every key, the name can serve as the hash tag of the temporary name, or already contains a
+    // hash tag. If braces in the name prevent that, search for a number that hashes to the same slot.
     let numbers = (0u32..).map(|number| number.to_string().into_bytes());
     let mut names = std::iter::once(name.to_vec()).chain(numbers).map(beside);
     names

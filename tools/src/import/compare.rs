@@ -32,15 +32,16 @@ const LARGE_BYTES: i64 = 1 << 20;
 const SAMPLE_LARGE_BYTES: i64 = 16 << 10;
 /// Number of keys of each master in the sample that is compared when writes switch to the target.
 const SAMPLE_KEYS: usize = 1000;
-/// A key that expires within this time counts as gone on both sides, because their clocks differ.
+/// A key that expires within this many ms is treated as missing at both the source and the target, because
+/// their clocks may differ.
 const CLOCKS_MS: u64 = 5000;
-/// The pass pauses while this many differing keys are waiting to be compared again.
+/// The scan over all keys pauses while this many differing keys are waiting to be compared again.
 const DOUBTS_MAX: usize = 100_000;
 /// A differing key is reported once it has been unchanged on both sides for this long while the stream was
 /// running.
 const SETTLED: Duration = Duration::from_secs(3);
 
-/// Keys of one shard of the source and one database.
+/// The keys that are in one shard of the source and in one database. They are scanned with one cursor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Part {
     shard: usize,
@@ -61,8 +62,9 @@ fn hashed(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
-/// A fingerprint of the state that Redis replicas share with their master. It leaves out how often and when a
-/// stream's entries were delivered, and the bytes of a HyperLogLog.
+/// Hashes a value for the comparison. The hash covers only what Redis keeps identical between a master and
+/// its replicas. So it leaves out how often and when a stream's entries were delivered, and the bytes of a
+/// HyperLogLog.
 fn print_of(value: ValueRef<'_>, gone_ms: u64) -> Option<u64> {
     Some(match value {
         ValueRef::String(text) => hyperloglog::count_of(text).unwrap_or_else(|| digest::of_value(value)),
@@ -113,25 +115,25 @@ fn ask(node: &mut NodeClient, database: u64, commands: &[Vec<&[u8]>]) -> Result<
     Ok(replies)
 }
 
-/// Connections to the masters of both sides.
+/// Connections to the masters of the source and of the target.
 struct Sides {
     sources: Vec<NodeClient>,
     targets: Vec<NodeClient>,
 }
 
-/// The comparison of one copy.
+/// The state of the comparison between the source and its copy at the target.
 pub(super) struct Comparison {
     source: Arc<Servers>,
     target: Arc<Target>,
     sides: Option<Sides>,
-    /// The masters whose cursors are in `left`.
+    /// The source masters that returned the SCAN cursors in `left`.
     masters: Vec<String>,
     /// Whether the source is so old that it has no PEXPIRETIME. Its replicas then count each time to live
     /// from the moment at which they received the command.
     is_old: bool,
     /// The source has hash fields that expire. HLEN is then useless, as it counts expired fields too.
     has_expiring_fields: bool,
-    /// The parts that the pass has not finished, with their SCAN cursors.
+    /// The combinations of shard and database that are not completely scanned yet, with their SCAN cursors.
     left: VecDeque<(Part, u64)>,
     doubts: VecDeque<Doubts>,
     seen: u64,
@@ -155,12 +157,12 @@ impl Comparison {
         }
     }
 
-    /// Whether the pass has compared every key once.
+    /// Whether every key has been compared once.
     pub fn is_through(&self) -> bool {
         !self.masters.is_empty() && self.left.is_empty()
     }
 
-    /// How much of the pass is done.
+    /// The percentage of the keys that have been compared.
     pub fn percent(&self) -> u64 {
         if self.is_through() { 100 } else { (100 * self.seen / self.total.max(1)).min(99) }
     }
@@ -176,7 +178,8 @@ impl Comparison {
         })
     }
 
-    /// Runs work with the connections. After an error they are reopened.
+    /// Runs `work` with the connections to the source and the target. After an error the connections are
+    /// reopened.
     fn with_sides<T>(
         &mut self,
         layout: &Layout,
@@ -198,7 +201,7 @@ impl Comparison {
         Ok(done)
     }
 
-    /// The parts of the source that have keys, and how many.
+    /// Lists each combination of source shard and database that has keys, with its number of keys.
     fn parts(&mut self, sides: &mut Sides) -> Result<Vec<(Part, u64)>> {
         let mut parts = Vec::new();
         for (shard, node) in sides.sources.iter_mut().enumerate() {
@@ -306,7 +309,7 @@ impl Comparison {
         Ok(prints)
     }
 
-    /// A fingerprint, from the replies about a key's contents and its expiry.
+    /// Computes a key's fingerprint from the replies about its contents and its expiry.
     fn print(&self, replies: &[Value], now_ms: u64) -> Option<u64> {
         let expiry = match replies[1] {
             Value::Int(-1) => None,
@@ -328,7 +331,7 @@ impl Comparison {
     /// Chooses keys at random. Call this before the source's clients are paused, because RANDOMKEY may never
     /// return while keys cannot expire.
     pub fn sample(&mut self, layout: &Layout) -> Result<Vec<(Part, Vec<Vec<u8>>)>> {
-        // An open connection may lead to a master that has been replaced.
+        // Reconnect, because an open connection may go to a master that has since been replaced.
         self.sides = None;
         self.with_sides(layout, |this, sides| {
             let parts = this.parts(sides)?;

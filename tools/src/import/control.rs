@@ -1,5 +1,6 @@
-//! `--switch` and `--cancel` from another terminal. The request for a switch and its answer are stored as an
-//! import stream at the target's first master, where the running import reads them.
+//! Implements `--switch` and `--cancel`, which the operator runs in another terminal than the import itself.
+//! The two processes communicate through the target: the request for a switch and its answer are stored at
+//! the target's first master, as the position of a special import stream.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +17,8 @@ use crate::client::servers::Servers;
 use crate::print::print_line;
 use crate::wait::wait_until;
 
-/// The name of the control stream, and the values of its position. `REFUSED` is followed by the reason.
+/// The name of the special import stream that carries the request for a switch. The following constants are
+/// the values that its position can have. `REFUSED` is followed by the reason.
 pub(super) const STREAM: &str = "switch";
 pub(super) const ASKED: &str = "asked";
 pub(super) const TAKEN: &str = "taken";
@@ -83,7 +85,8 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
     }
 }
 
-/// Waits until the running import has finished the switch, and repeats its last lines here.
+/// Waits until the running import has finished the switch, and prints that import's final lines in this
+/// terminal too.
 fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
     let mut state = State::default();
     wait_until(FINISH_TIMEOUT, Duration::from_millis(20), || {

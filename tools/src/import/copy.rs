@@ -40,8 +40,8 @@ pub(super) struct Refused {
     pub(super) reason: String,
 }
 
-/// The names that SCAN returned last. A server that shrinks its table during a scan returns the keys of the
-/// newest pages again.
+/// The key names that SCAN returned most recently. They are kept to skip duplicates: a server that shrinks
+/// its hash table during a scan returns the keys of the newest pages again.
 #[derive(Default)]
 struct RecentNames {
     newer: HashSet<Vec<u8>>,
@@ -51,7 +51,7 @@ struct RecentNames {
 impl RecentNames {
     const NAMES: usize = 20 * AT_ONCE;
 
-    /// Notes a name; `false` when it was noted before.
+    /// Records a key name. Returns `false` if the name was already recorded.
     fn is_new(&mut self, name: &[u8]) -> bool {
         if self.newer.len() >= Self::NAMES {
             self.older = std::mem::take(&mut self.newer);
@@ -204,7 +204,8 @@ impl<'c, 's> Copier<'c, 's> {
         restore
     }
 
-    /// Copies a long key, or one of a batch that the target has partly refused.
+    /// Copies one key by itself. This is for a large key, and for the keys of a batch that the target has
+    /// partly refused.
     fn copy_alone(&mut self, dumped: &Dumped) -> Result<()> {
         let Dumped { name, payload, ttl_ms } = dumped;
         let is_copied = if payload.len() > self.target.limits.longest {
@@ -223,8 +224,8 @@ impl<'c, 's> Copier<'c, 's> {
                 Err(answer) if matches!(answer.code(), "ERR" | "NOPERM") => {
                     self.copy_in_chunks(name, *ttl_ms, text_of(&answer))?
                 }
-                // The target accepts no writes at the moment. A chunked copy would only remove the key's old
-                // value.
+                // The target accepts no writes at the moment. Do not fall back to a chunked copy, which would
+                // only remove the key's old value.
                 Err(answer) => return Err(refused(answer)),
             }
         };

@@ -46,12 +46,14 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
         match kind {
             b"b" => files.insert(0, file),
             b"i" => files.push(file),
-            // A history file: its contents are in the base file.
+            // The manifest marks this file as history. Skip it, because its contents are already in the base
+            // file.
             _ => {}
         }
     }
     ensure!(!files.is_empty(), "the manifest names no file");
-    // A crash during a rewrite may leave a second base file, or an empty increment.
+    // Check the files that the manifest does not name. Some are harmless: a crash during an AOF rewrite may
+    // leave a second base file, or an empty incremental file.
     for file in unnamed {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         // When Redis upgrades an append-only file of Redis 6, that file becomes the base file but keeps its
@@ -73,7 +75,8 @@ fn replay_file(replay: &mut Replay, path: &Path, input: impl Read) -> Result<()>
         head if has_head(head) => {
             let mut file = FileReader::new(input)?;
             replay.load(&mut file, || true)?;
-            // Ignore trailing bytes, as Redis does: `redis-cli --rdb` leaves an older file's tail.
+            // Ignore any bytes after the end of the RDB data, as Redis does. `redis-cli --rdb` leaves such
+            // bytes when it overwrites a longer file.
             if is_rdb {
                 return Ok(());
             }
@@ -93,7 +96,7 @@ fn replay_file(replay: &mut Replay, path: &Path, input: impl Read) -> Result<()>
     }
 }
 
-/// Imports these files, each from one server, into the empty target, and opens the target.
+/// Imports these files, each from one server, into the empty target. Then opens the target for writes.
 pub(super) fn import(paths: &[&Path], target: &Arc<Target>, tally: &Arc<Tally>) -> Result<()> {
     let mut servers = Vec::new();
     for path in paths {

@@ -1,4 +1,5 @@
-//! `holdfast import --follow`: copies, follows, compares, and switches when it is asked to.
+//! `holdfast import --follow`: copies the source's data, replicates its later changes, and compares source
+//! and target. When the operator asks for it, switches the writes to the target.
 
 use std::collections::BTreeSet;
 use std::io::{IsTerminal as _, Write as _};
@@ -28,15 +29,16 @@ const TICK: Duration = Duration::from_millis(100);
 const LINE_PERIOD: Duration = Duration::from_secs(5);
 /// How often the target's search indexes are updated to match the source's.
 const INDEX_PERIOD: Duration = Duration::from_secs(5);
-/// An idle master sends PING every 10 s. A longer silence is shown.
+/// If the source sends nothing for longer than this, the progress line shows it. Even an idle master sends
+/// PING every 10 s.
 const SILENCE: Duration = Duration::from_secs(11);
-/// How often `--follow --switch` tries.
+/// Number of times that `--follow --switch` attempts the switch.
 const ATTEMPTS: u32 = 3;
-/// Most restarts of the copy in a row. A copy that has run for `STEADY` resets the count.
+/// Maximum number of consecutive restarts of the copy. A copy that has run for `STEADY` resets the count.
 const COPIES_MAX: u32 = 7;
 const STEADY: Duration = Duration::from_secs(3600);
 
-/// The progress line, below the permanent lines.
+/// The terminal output: a progress line that is overwritten, below the lines that stay.
 struct Screen {
     is_terminal: bool,
     shown: Instant,
@@ -153,7 +155,7 @@ impl Follow {
         Ok(())
     }
 
-    /// Adds advice to the error if this process leaves the target closed.
+    /// Adds advice to the error if the target will still reject writes after this process has ended.
     fn with_advice(&self, error: anyhow::Error) -> anyhow::Error {
         let target = &self.target;
         let is_own = |state: State| state.is_closed() && state.get("run") == target.run;
@@ -167,7 +169,7 @@ impl Follow {
         )
     }
 
-    /// A line about the source, and whether it is older than Redis 7.
+    /// Returns a line that describes the source, and whether the source is older than Redis 7.
     fn describe(&self, layout: &Layout) -> Result<(String, bool)> {
         let is_alone = |layout: &Layout| !layout.is_cluster;
         ensure!(
@@ -262,8 +264,9 @@ impl Follow {
         Ok(())
     }
 
-    /// Whether the target has been switched from this source, and has not been emptied since for another
-    /// rehearsal. Also finishes any steps that the switching run left undone.
+    /// Returns whether an earlier run has already switched from this source to the target, and the target has
+    /// not been emptied since (for example to rehearse the import again). If so, also finishes any steps that
+    /// the earlier run left undone.
     fn finish_switch(&self) -> Result<bool> {
         let target = &self.target;
         let mut first = self.target.masters().remove(0);
@@ -289,7 +292,8 @@ impl Follow {
             let masters = if self.options.keeps_source {
                 vec![self.source.first()?]
             } else if self.source.has_sentinels() {
-                // Take the master from the write block's note: the Sentinels may have forgotten it already.
+                // Take the master's address from the record that the write block stored at the target,
+                // because the Sentinels may already have forgotten the master.
                 write_block::servers_in(note).take(1).map(|(address, _)| address.to_owned()).collect()
             } else {
                 self.source.layout()?.masters
@@ -303,7 +307,7 @@ impl Follow {
         Ok(true)
     }
 
-    /// Undoes an earlier run's preparations for a switch that was never decided.
+    /// Undoes an earlier run's preparations for a switch, if that run ended before it committed the switch.
     fn undo_leftovers(&self, state: &State) -> Result<()> {
         let mut first = self.target.masters().remove(0);
         if !state.at(write_block::STREAM).is_empty() {
@@ -324,7 +328,7 @@ impl Follow {
         Ok(())
     }
 
-    /// The source's layout, as soon as it is stable.
+    /// Waits until the source's masters and slots are stable, and returns them.
     fn settled_layout(&self, screen: &Screen) -> Layout {
         let mut said = String::new();
         loop {
@@ -350,7 +354,7 @@ impl Follow {
         }
     }
 
-    /// Runs one copy until the switch.
+    /// Runs one attempt of the import: copies the data, and follows the source's changes until the switch.
     fn copy(
         &self,
         states: &[State],
@@ -387,8 +391,8 @@ impl Follow {
                     Err(error) => trouble = Some(format!("the comparison has failed: {error:#}")),
                 }
             }
-            // Keep the target's search indexes up to date before the switch, because a rehearsal needs them,
-            // and so does a target whose source is lost.
+            // Keep the target's search indexes up to date before the switch. They are needed if the operator
+            // tests the target, and if the target has to take over because the source is lost.
             let is_due = |(at, why): &(Instant, Option<_>)| {
                 at.elapsed() > if why.is_some() { 5 * TICK } else { INDEX_PERIOD }
             };
@@ -508,7 +512,7 @@ impl Follow {
     }
 }
 
-/// Gets a message whenever the operator types `s`.
+/// Returns a channel that receives a message whenever the operator types `s`.
 fn typed_switches() -> mpsc::Receiver<()> {
     let (sender, receiver) = mpsc::channel();
     if std::io::stdin().is_terminal() {

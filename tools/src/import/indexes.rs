@@ -1,5 +1,5 @@
-//! Copies the definitions of search indexes. An index is not a key, so neither a file nor a comparison would
-//! reveal that an index is missing.
+//! Copies the definitions of search indexes. An index is not a key, so neither loading an RDB file nor
+//! comparing keys would reveal that an index is missing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,8 +36,8 @@ pub(super) fn read(source: &mut NodeClient) -> Result<Vec<Command>> {
     names.iter().map(read).collect()
 }
 
-/// Whether the server does not support search. The second of these replies comes from a sharded holdfast
-/// cluster.
+/// Whether this error means that the server does not support search. A sharded holdfast cluster sends the
+/// second of the two errors that are matched here.
 fn has_no_search(failure: &Failure) -> bool {
     failure.is_unknown_command() || failure.is_err_with(frozen_texts::NO_SEARCH)
 }
@@ -49,7 +49,7 @@ pub(super) fn create(target: &Servers, commands: BTreeSet<Command>) -> Result<Op
     Ok(made.map(|line| with_advice(&line)))
 }
 
-/// Adds what the operator has to do to a line that counts the indexes.
+/// Appends advice for the operator to the line that reports the number of indexes.
 pub(super) fn with_advice(line: &str) -> String {
     format!(
         "{line}. Index aliases are not copied, because no command lists them: if the source has any, \
@@ -72,12 +72,14 @@ pub(super) fn prepare(
     };
     let names = match ask(&["FT._LIST"]) {
         Err(error) if wanted.is_empty() && has_no_search(Failure::of(&error)) => return Ok(()),
-        // Users that were made for version 1.0 lack this permission.
+        // An import user that was set up for holdfast 1.0 lacks this permission. That does not matter if
+        // there are no indexes to create.
         Err(error) if wanted.is_empty() && Failure::of(&error).has_code(&["NOPERM"]) => return Ok(()),
         names => words(&names?)?,
     };
     let mut master = target.masters().remove(0);
-    // A request is sent again if its answer is lost.
+    // Tolerate the error that a repeated command causes, because a request is sent again if its answer is
+    // lost.
     let mut apply = |words: &[&str], if_repeated| match master.apply(&target.run, words) {
         Err(error) if format!("{error:#}").contains(if_repeated) => Ok(()),
         done => done.with_context(|| format!("the target refuses {} {}", words[0], words[1])),
@@ -109,7 +111,7 @@ fn pairs(values: &[Value]) -> impl Iterator<Item = (String, &Value)> {
     values.chunks_exact(2).filter_map(|pair| Some((redis::from_redis_value_ref(&pair[0]).ok()?, &pair[1])))
 }
 
-/// FT.CREATE for the index that this reply of FT.INFO describes.
+/// Builds the FT.CREATE command for the index that this reply to FT.INFO describes.
 fn command(name: &str, info: &[Value]) -> Result<Command> {
     let mut command = vec!["FT.CREATE".to_owned(), name.to_owned()];
     let mut schema = vec!["SCHEMA".to_owned()];

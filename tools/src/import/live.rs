@@ -1,5 +1,5 @@
-//! The import streams of one copy: starts or resumes them, keeps them connected to their shards' masters, and
-//! tracks their lag.
+//! Manages the replication streams of a live import, one for each shard of the source. It starts or resumes
+//! them, keeps them connected to their shards' masters, and tracks their lag.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -15,14 +15,15 @@ use super::target::{StartOver, State, Target};
 use crate::client::nodes::NodeClient;
 use crate::client::servers::{Layout, Servers};
 
-/// The name of the pseudo-stream whose position records which shard of the source has which slots.
+/// The name under which the target stores which shard of the source owns which slots. The target stores this
+/// text in the same way as a stream's position, although there is no such stream.
 const SLOTS_STREAM: &str = "slots";
 /// How often the source is asked for its masters. One interval applies normally, and the other while a master
 /// does not answer.
 const LOOK: Duration = Duration::from_secs(2);
 const LOOK_IN_TROUBLE: Duration = Duration::from_millis(200);
 
-/// The streams. They stop when this is dropped.
+/// The replication streams from all shards of the source. They stop when this value is dropped.
 pub(super) struct Live {
     pub layout: Layout,
     /// The age of the oldest change that was received but not applied, as of the last `tend`.
@@ -46,7 +47,8 @@ pub(super) fn shards_in(state: &State) -> usize {
     owners.max().map_or(0, |last| last + 1)
 }
 
-/// Where a stream resumes when the target's masters are at these positions: at the earliest one.
+/// Returns the position at which a stream resumes, given the positions that the target's masters have stored
+/// for it. That is the earliest of those positions.
 fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> {
     let again = |why: &str| StartOver(why.to_owned());
     let positions: Option<Vec<Position>> = positions.iter().map(|text| Position::parse(text)).collect();
@@ -55,8 +57,8 @@ fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> 
     let info = master.fields(&["INFO", "replication"])?;
     let field = |name| info.get(name).with_context(|| format!("{} does not report {name}", master.address));
     let number = |name| Ok::<_, anyhow::Error>(field(name)?.parse::<i64>()?.max(0) as u64);
-    // The later positions are checked too: the steps up to them are skipped, so they must belong to this
-    // stream.
+    // Check all positions, not only the earliest. Each master skips the commands up to its own position,
+    // which is only correct if that position belongs to this replication stream.
     for Position { id, offset, step, .. } in &positions {
         let end = offset + u64::from(*step > 0);
         let is_there = id == field("master_replid")? && end <= number("master_repl_offset")?
@@ -73,7 +75,8 @@ fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> 
         is_kept,
         again("the source has not kept the writes that were made since the last run (repl-backlog-size)")
     );
-    // Resume at the start of the item, even if some of its steps are done.
+    // Resume at the start of the source's command or transaction, even if some masters have already applied
+    // their parts of it.
     Ok(Position { id: field("master_replid")?.clone(), step: 0, ..first })
 }
 

@@ -9,7 +9,7 @@
 //! The first two ways need an empty target, and make it reject other writers until the import is complete.
 //! The modules are listed in layer order, lowest first.
 
-/// Copies a key in chunks, for servers that do not read each other's payloads.
+/// Copies a key in chunks, for a target that cannot read the source's DUMP payloads.
 mod chunked_copy;
 /// Copies the keys of one database.
 mod copy;
@@ -21,7 +21,7 @@ mod target;
 mod indexes;
 /// FORMAT: an import stream's commands for each master, and its position.
 mod batches;
-/// Commands whose keys are at several masters.
+/// Splits commands whose keys are on several masters of the target.
 mod spread;
 /// Applies the source's file and commands to the target.
 mod replay;
@@ -33,11 +33,11 @@ mod spool;
 mod psync;
 /// An import stream: replicates one shard of the source.
 mod stream;
-/// The import streams of one copy.
+/// Manages the replication streams from all shards of the source.
 mod live;
 /// Compares source and target.
 mod compare;
-/// The Sentinels of a source, at the switch.
+/// Checks the source's Sentinels before the switch, and makes them forget the source afterwards.
 mod sentinels;
 /// FORMAT: keeps clients from writing to the source.
 mod write_block;
@@ -83,7 +83,7 @@ pub struct ImportArguments {
     /// Copy the source's users, too
     #[arg(long)]
     with_users: bool,
-    /// With --follow and from files: leave out the keys of this module type, or this command.
+    /// With --follow, or when importing files: leave out the keys of this module type, or skip this command.
     /// `*` is a wildcard
     #[arg(long, value_name = "TYPE")]
     without: Vec<String>,
@@ -96,13 +96,14 @@ pub struct ImportArguments {
     /// Copy into an empty target and follow the source's changes until the switch. Run again to resume
     #[arg(long, requires = "from", help_heading = LIVE)]
     follow: bool,
-    /// Tell the running import to switch; with --follow: switch as soon as both sides are compared
+    /// Tell the running import to switch the writes to the target. With --follow: switch as soon as source
+    /// and target have been compared
     #[arg(long, help_heading = LIVE)]
     switch: bool,
-    /// End an import before its switch: the target is emptied, and both sides take writes
+    /// End an import before its switch: the target is emptied, and both source and target accept writes
     #[arg(long, conflicts_with_all = ["follow", "switch"], help_heading = LIVE)]
     cancel: bool,
-    /// A shell command that sends the clients to the target; it runs when the target takes writes
+    /// A shell command that redirects the clients to the target. It runs as soon as the target accepts writes
     #[arg(long, value_name = "CMD", help_heading = LIVE)]
     on_switch: Option<String>,
     /// Roll back a switch that would pause writes for longer than this; default: 1s
@@ -215,8 +216,8 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
     .run()
 }
 
-/// Copies the keys of all databases one by one, and prints how many were copied and how many were not. Of
-/// partitioned sorted sets in a backup it copies the members that this backup has.
+/// Copies the keys of all databases one by one, and prints how many were copied and how many were not. If the
+/// source is a backup of one shard, only that shard's members of each partitioned sorted set are copied.
 ///
 /// # Errors
 /// When source and target are the same, when one of them does not answer or refuses a command, when the
@@ -245,7 +246,8 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     for (host, port) in sources {
         let mut node = NodeClient::connect(&host, port, from_login)?;
         let changes_before = writes_of(&mut node);
-        // A member's directory that is started alone is a replica without a master.
+        // A node that is started alone on a member's data directory reports itself as a replica without a
+        // master.
         let link = node.fields(&["INFO", "replication"])?;
         if link.contains_key("master_host") && link.get("master_link_status").is_some_and(|it| it == "down") {
             problems.push(format!(

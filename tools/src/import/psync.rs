@@ -16,7 +16,8 @@ const TICK: Duration = Duration::from_millis(100);
 /// import.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Length of the marker that ends a file whose length the master did not know.
+/// Length of the marker that ends the RDB file in a diskless transfer, where the master does not know the
+/// file's length in advance.
 const MARK_BYTES: usize = 40;
 
 /// The master has refused PSYNC, and retrying will not help.
@@ -33,28 +34,31 @@ impl std::error::Error for Refused {}
 
 /// How a master has answered PSYNC.
 pub(super) enum Answer {
-    /// A file follows, and then the stream with this id from this offset on.
+    /// A full resynchronization: an RDB file follows, and then the replication stream with this id from this
+    /// offset on.
     File(String, u64),
-    /// The stream continues, under this id if the master names one.
+    /// A partial resynchronization: the replication stream continues, under this new id if the master names
+    /// one.
     Continue(Option<String>),
 }
 
 trait Socket: Read + Write {}
 impl<S: Read + Write> Socket for S {}
 
-/// The connection.
+/// The replication connection to a master of the source.
 pub(super) struct Link<'w> {
     socket: Box<dyn Socket>,
     /// Checked before each read; `false` ends the connection.
     is_wanted: &'w dyn Fn() -> bool,
-    /// Bytes that were read and not used.
+    /// Bytes that were read from the socket, but not consumed yet.
     unread: Vec<u8>,
     buffer: Vec<u8>,
     heard: Instant,
 }
 
 impl<'w> Link<'w> {
-    /// Connects, and asks for the stream with this id after this offset, or else for everything.
+    /// Connects, and sends PSYNC. It asks to continue the stream with this id after this offset if they are
+    /// given, and otherwise for a full resynchronization.
     pub fn open(
         address: &str,
         login: &Login,
@@ -137,7 +141,7 @@ impl<'w> Link<'w> {
         Ok(())
     }
 
-    /// The next line that is not empty. A master sends empty ones while it makes its file.
+    /// Reads the next line that is not empty. A master sends empty lines while it creates its RDB file.
     fn line(&mut self) -> Result<String> {
         loop {
             let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') else {

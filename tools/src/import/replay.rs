@@ -1,4 +1,4 @@
-//! Applies a source's file and commands to the target.
+//! Applies a source's RDB file and its stream of commands to the target.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::BuildHasher as _;
@@ -30,12 +30,12 @@ use crate::client::servers::Layout;
 /// Capacity in bytes that the buffer for incomplete commands always keeps.
 const BUFFER_BYTES: usize = 512 << 10;
 
-/// Counters shared by all streams, and what the streams may leave out.
+/// Counters that all import streams share, and the options that say which keys and commands may be left out.
 #[derive(Default)]
 pub(super) struct Tally {
     /// `--without`.
     pub without: Vec<String>,
-    /// The source is a server, which can be asked for its search indexes.
+    /// Whether the source is a running server, which can be asked for its search indexes, and not a file.
     pub reads_indexes: bool,
     pub keys: AtomicU64,
     pub changes: AtomicU64,
@@ -57,7 +57,8 @@ impl Tally {
         *self.left_out.lock().entry(what).or_default() += 1;
     }
 
-    /// The commands that make this server's search indexes, unless `--without` covers them.
+    /// Returns the commands that create this server's search indexes, or none if `--without` excludes
+    /// indexes.
     pub fn indexes(&self, source: &mut NodeClient) -> Result<Vec<Command>> {
         if !self.may_leave_out("FT.CREATE") {
             return super::indexes::read(source);
@@ -99,7 +100,7 @@ pub(super) struct Replay {
     parser: RequestParser,
     /// The commands since MULTI.
     transaction: Option<Vec<Vec<Vec<u8>>>>,
-    /// Bytes of the present item so far.
+    /// Number of bytes read so far of the current command or transaction.
     length: u64,
 }
 
@@ -144,7 +145,7 @@ impl Replay {
         Ok(self.batches.target.layout.owner(key))
     }
 
-    /// Copies all of a file. Returns the database that is selected after it.
+    /// Copies all keys of an RDB file to the target. Returns the database that is selected after the file.
     ///
     /// # Errors
     /// For example when the file has module keys that `--without` does not cover. All of them are counted
@@ -275,7 +276,7 @@ impl Replay {
                 self.arrivals.pop_front();
             }
             match &mut self.transaction {
-                // A time stamp of an append-only file.
+                // Skip the timestamp annotations of an append-only file.
                 _ if args[0].starts_with(b"#") => {}
                 None if is(args[0], "MULTI") => self.transaction = Some(Vec::new()),
                 None => self.run(args)?,
@@ -314,7 +315,8 @@ impl Replay {
             Ok((C::Ping | C::Replconf | C::Publish | C::Spublish | C::Script | C::Pfcount, _)) => {
                 return Ok(());
             }
-            // A live import reads the indexes from its source at the switch.
+            // Skip search commands: a live import reads the index definitions directly from its source at the
+            // switch.
             _ if is_of_search && self.tally.reads_indexes => return Ok(()),
             _ if is_of_search => return self.leave_out(args),
             Ok(found) => found,
@@ -398,7 +400,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Changes libraries idempotently.
+    /// Replays a FUNCTION command in a way that is safe to repeat.
     fn function(&mut self, args: &[&[u8]]) -> Result<()> {
         let libraries = match args {
             [_, load, .., code] if is(load, "LOAD") => vec![code.to_vec()],

@@ -1,7 +1,7 @@
-//! The Sentinels of a source, at the switch. Before the switch, the Sentinels must agree on the master. They
-//! also report replicas that the master does not list. After the switch they must forget the master.
-//! Otherwise they would keep sending clients to the source, and could promote a replica that was down during
-//! the switch and so was not blocked from accepting writes.
+//! Handles the source's Sentinels during the switch to the target. Before the switch, the Sentinels must
+//! agree on the master. They also report replicas that the master does not list. After the switch they must
+//! forget the master. Otherwise they would keep sending clients to the source, and could promote a replica
+//! that was down during the switch and so was not blocked from accepting writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,8 +42,8 @@ pub(super) struct Sentinels {
 }
 
 impl Sentinels {
-    /// Queries the Sentinels, without changing anything. There are none unless the source was named by its
-    /// Sentinels.
+    /// Queries the Sentinels, without changing anything. The result is empty unless the source was given as a
+    /// `sentinel://` URL.
     pub fn find(source: &Servers) -> Self {
         let Some((name, mut addresses)) = source.sentinels() else { return Self::default() };
         let mut this = Self { name, ..Self::default() };

@@ -70,7 +70,8 @@ impl Spool {
         self.changed.notify_one();
     }
 
-    /// Takes the next bytes, and returns their number: 0 at the end. `None`: none came within `timeout`.
+    /// Reads the next bytes from the queue, and returns their number, which is 0 at the end of the queue.
+    /// Returns `None` if no bytes arrived within `timeout`.
     pub fn take(&self, bytes: &mut [u8], timeout: Duration) -> io::Result<Option<usize>> {
         let mut queue = self.queue.lock();
         loop {

@@ -121,8 +121,8 @@ fn move_element(
     Ok(())
 }
 
-/// Runs the command at the master of the key that it writes, with copies of the keys that are elsewhere. The
-/// copies are made and deleted in the same batch, so no client sees them.
+/// Runs the command at the master of the key that it writes. Input keys that are on other masters are first
+/// copied to that master. The copies are made and deleted in the same batch, so no client sees them.
 fn run_at(batches: &mut Batches, args: &[&[u8]], keys: &[usize], destination: usize) -> Result<()> {
     let target = batches.target.clone();
     let home = target.layout.owner(args[destination]);

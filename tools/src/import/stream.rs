@@ -19,18 +19,18 @@ use super::spool::Spool;
 use super::target::StartOver;
 use crate::client::login::Login;
 
-/// Time between two acknowledgements to the source, and two attempts to reach it.
+/// Time between two acknowledgements to the source, and also between two attempts to reconnect to the source.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How often a master of the target is sent the stream's position even if it gets no commands, so that a
 /// restarted import does not have to go far back.
 const TELL_ALL: Duration = Duration::from_millis(100);
 
-/// How far a stream has come.
+/// The progress of one import stream.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Status {
     /// Address of the master to replicate.
     pub address: String,
-    /// The stream's id; empty before the master has named it.
+    /// The source's replication id; empty until the master has sent it.
     pub id: String,
     /// The offset up to which the stream was received.
     pub received: u64,
@@ -153,7 +153,8 @@ impl ImportStream {
         let mut acknowledged = None::<Instant>;
         let mut arrived_ms = 0;
         loop {
-            // Acknowledges only data that the target has, because the source's WAIT counts this connection.
+            // Acknowledge only data that the target has applied, because WAIT at the source counts this
+            // connection as a replica.
             if acknowledged.is_none_or(|then| then.elapsed() >= PAUSE) {
                 let applied = self.status.lock().applied.unwrap_or(0).to_string();
                 if let Err(error) = link.send(&["REPLCONF", "ACK", &applied]) {

@@ -28,7 +28,8 @@ use crate::wait::wait_until;
 /// cover setting the write block and running the `--on-switch` hook.
 const PAUSE_MARGIN: Duration = Duration::from_secs(4);
 
-/// The stream that records that step 5 is done. Its position holds the text that was printed then.
+/// The name under which the target records that the last step of the switch (step 5) is done. The record is
+/// stored as the position of an import stream, and contains the text that was printed at that step.
 pub(super) const FINISHED: &str = "finished";
 
 /// The operator's options for the switch.
@@ -43,7 +44,8 @@ pub(super) struct SwitchOptions {
 
 /// How an attempt has ended.
 pub(super) enum Outcome {
-    /// Lines for the operator, and any failure after the switch.
+    /// The switch was made. Holds the lines to print for the operator, and any failure of the steps after the
+    /// switch.
     Switched(Vec<String>, Result<()>),
     /// The switch was rolled back for this reason, and everything is as before.
     Undone(String),
@@ -182,7 +184,8 @@ impl Switch<'_> {
         Ok(())
     }
 
-    /// With the write block raised, checks that no server can have accepted writes that the streams miss.
+    /// Checks that no server of the source can have accepted writes that the import has not received. It is
+    /// called while the source is write-blocked.
     fn check_masters(&self, block: &mut WriteBlock) -> Result<()> {
         let before = &self.live.layout;
         let now = self.source.layout()?;
@@ -248,7 +251,7 @@ pub(super) fn leave_source(
                 &[value.as_deref().unwrap_or_default().as_bytes()],
             )?;
         }
-        // A server that was built without TLS does not know the setting.
+        // A server that was built without TLS rejects this setting as unknown.
         let tls = master.call::<()>(&[
             "CONFIG",
             "SET",

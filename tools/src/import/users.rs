@@ -16,7 +16,7 @@ pub(super) fn copy_users(from: &mut NodeClient, target: &Servers) -> Result<Stri
 
 fn set_users(lines: &[String], target: &Servers) -> Result<String> {
     let mut to = target.connect(&target.layout()?.masters[0])?;
-    // A change of users waits for unresponsive nodes.
+    // Use a long timeout, because a change of users waits for nodes that do not respond.
     to.set_answer_timeout(std::time::Duration::from_secs(60))?;
     let own = target.login.user.as_deref().unwrap_or("default");
     let mut copied = 0;

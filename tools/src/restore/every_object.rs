@@ -10,7 +10,7 @@ use crate::archives::{check_restorable, short};
 use crate::print::{counted, print_line};
 use crate::progress::new_bar;
 
-/// The most faults that are shown.
+/// Maximum number of faults that are printed.
 const FAULTS_SHOWN: usize = 20;
 
 /// Reads every object, and reports which points in time can be restored.

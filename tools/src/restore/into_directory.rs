@@ -45,7 +45,7 @@ pub(super) fn restore(
 ) -> Result<()> {
     let unfinished = directory.join(NewDirectory::UNFINISHED);
     if unfinished.exists() {
-        // This fails while another restore is writing there.
+        // Opening the directory fails with `Locked` while another restore is writing to it.
         if let Err(error @ DataDirError::Locked { .. }) = DataDir::open_offline(&unfinished) {
             return Err(error.into());
         }
@@ -79,7 +79,7 @@ pub(super) fn restore(
     Ok(())
 }
 
-/// Returns the number of keys, and of the databases that they need.
+/// Writes the data directory. Returns the number of keys, and the number of databases that these keys need.
 fn write(reading: &Reading, root: &Path, raises_tokens: bool, setup: Option<&Setup>) -> Result<(u64, u8)> {
     let mut directory = NewDirectory::create(root)?;
     let mut keys = 0;

@@ -10,11 +10,11 @@ mod reading;
 mod into_cluster;
 /// Puts keys into a new data directory.
 mod into_directory;
-/// What `--verify` checks besides the point in time.
+/// The checks that `--verify` makes in addition to restoring one point in time.
 mod every_object;
 /// The users and the configuration of a point in time.
 mod setup;
-/// Finds the keys that an accident has removed.
+/// Finds the keys that an unwanted flush or deletion has removed.
 mod removed;
 /// `holdfast undo`.
 mod undo;
@@ -56,16 +56,16 @@ pub struct RestoreArguments {
     /// of a restore point or a backup. Default: the newest available
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     until: Option<String>,
-    /// After a failover that lost writes: the shard's keys as its old master had them. `holdfast wal ls URL`
-    /// shows the name
+    /// After a failover that lost writes: restore the shard's keys as its old master had them. `holdfast wal
+    /// ls URL` shows the name to give here
     #[arg(long, value_name = "NAME", conflicts_with_all = ["until", "quarantine", "verify", "raise_tokens"])]
     lost_writes: Option<String>,
-    /// Take the keys from this quarantine of a node, not from an archive: its quarantine/ or wal/quarantine/,
-    /// or a file or a folder in these; may be repeated
+    /// Restore keys from a quarantine (data that a node has moved aside) instead of from an archive. Give the
+    /// node's quarantine/ or wal/quarantine/, or a file or a folder in these. May be repeated
     #[arg(long, value_name = "PATH", conflicts_with_all = ["until", "dir", "verify", "show_config", "users", "raise_tokens", "archive"])]
     quarantine: Vec<PathBuf>,
-    /// With --quarantine: lists that match are job queues, and get only the jobs that they have missed; may
-    /// be repeated. Default: the target's at-least-once-keys
+    /// With --quarantine: treat lists that match this pattern as job queues, and add only the jobs that they
+    /// have missed. May be repeated. Default: the target's at-least-once-keys
     #[arg(long, value_name = "PATTERN", requires = "quarantine", conflicts_with_all = ["replace", "rdb"])]
     queue: Vec<String>,
     /// With --quarantine: add a job even if an equal job is waiting in the queue
@@ -90,14 +90,15 @@ pub struct RestoreArguments {
     /// Print the masters' configuration without its secrets, and the names of the users
     #[arg(long)]
     show_config: bool,
-    /// Bring back missing users, and no keys; --only and --pattern choose them. A restore of all keys into
-    /// another cluster brings them anyway
+    /// Restore missing users instead of keys; --only and --pattern then select users. A restore of all keys
+    /// into another cluster restores the users even without this option
     #[arg(long, conflicts_with_all = ["dir", "verify", "show_config", "database", "list_kept", "raise_tokens"])]
     users: bool,
     /// Only keys that match this pattern, as SCAN's MATCH
     #[arg(long)]
     pattern: Option<String>,
-    /// Only this key; may be repeated. '"a\xff"' is read with the escapes that holdfast prints
+    /// Restore only this key; may be repeated. In double quotes, as in '"a\xff"', the key may contain the
+    /// escapes that holdfast prints
     #[arg(long, value_name = "KEY", conflicts_with = "pattern")]
     only: Vec<OsString>,
     /// Only keys of this database; may be repeated
@@ -112,7 +113,8 @@ pub struct RestoreArguments {
     /// Show what would be restored, and change nothing
     #[arg(long, conflicts_with_all = ["dir", "verify"])]
     dry_run: bool,
-    /// For a new cluster whose clients use HF.LOCK: its fencing tokens begin above those of the old one
+    /// For a new cluster whose clients use HF.LOCK: make its fencing tokens begin above those of the old
+    /// cluster
     #[arg(long, conflicts_with_all = ["verify", "dry_run", "pattern", "only"])]
     raise_tokens: bool,
     #[command(flatten)]
@@ -132,7 +134,8 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     let (arguments, login) = (&arguments, arguments.from.login());
     let servers = arguments.into.as_ref().map(|into| Servers::for_target(into, login)).transpose()?;
     let named_node = arguments.from.node.is_typed.then(|| arguments.from.node.data_address().ok()).flatten();
-    // The source's time decides what `--until -10m` means, and the target's time which keys have expired.
+    // Use the source's clock to interpret a relative time such as `--until -10m`. Use the target's clock to
+    // decide which keys have expired.
     let use_time_of = |address: Option<&String>| {
         address.into_iter().for_each(|address| into_cluster::use_time_of(address, login))
     };
@@ -142,7 +145,8 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
         use_time_of_target();
         return from_quarantine(arguments, servers.as_ref());
     }
-    // clap waives `requires` when another option, such as --archive, excludes the required one.
+    // Check this here, because clap does not enforce `requires` when another option, such as --archive,
+    // conflicts with the required option.
     ensure!(
         arguments.rdb.is_none(),
         "--rdb is only for --quarantine. To save an archive's keys, use --dir DIR"
@@ -156,14 +160,16 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     let own = match &named_node {
         Some(address) => into_cluster::cluster_at(address, login),
         None if arguments.from.node.is_typed => None,
-        // Do not assume the cluster of --into: it may be a new one that replaces the archived cluster.
+        // Do not assume that the operator wants the archived data of the --into cluster. That cluster may be
+        // a new one that replaces the archived cluster.
         None if arguments.into.is_some() && arguments.until.is_none() && archive.catalogs.len() > 1 => None,
         None if arguments.into.is_some() => target,
         None => archive.running.filter(|_| arguments.verify || arguments.from.archive.is_none()),
     };
     let catalog = archive.meant(own)?;
     let is_named = arguments.from.cluster.is_some() || own == Some(catalog.cluster);
-    // A target without an archive has no history of its own that could have been meant instead.
+    // If the target has no archive, the operator cannot have meant the target's own history, so restoring
+    // another cluster's data is not a mix-up.
     let is_harmless =
         || arguments.into.as_ref().is_some_and(|into| into_cluster::has_no_archive(into, login));
     ensure!(

@@ -20,7 +20,7 @@ pub(super) struct Chosen<'a> {
     pub lines: Vec<String>,
 }
 
-/// The point in time `until` of this cluster of the archive.
+/// Resolves `--until` to a point in time of this cluster in the archive.
 pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<&str>) -> Result<Chosen<'a>> {
     let at_ms = until
         .filter(|until| !is_restore_point_name(until))
@@ -61,7 +61,8 @@ pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<
     Ok(Chosen { catalog, lines: describe(archive, &point_in_time, &cuts), cuts })
 }
 
-/// The last archived state of a master whose newest writes a failover has lost.
+/// For `--lost-writes`: chooses the last archived state of a former master whose newest writes were lost in a
+/// failover.
 pub(super) fn choose_loss<'a>(archive: &Archive, catalog: &'a Catalog, name: &str) -> Result<Chosen<'a>> {
     let url = &archive.url;
     let Some(loss) = losses(catalog).into_iter().find(|loss| loss_name(loss) == name) else {

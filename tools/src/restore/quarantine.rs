@@ -97,7 +97,7 @@ impl std::io::Read for InOrder {
     }
 }
 
-/// The keys of some quarantines.
+/// The keys that were read from one or more quarantines.
 pub(super) struct Quarantine {
     slots: BTreeMap<SlotId, Slot>,
     /// How much is known of each key that comes from a log. All other keys are complete.
@@ -137,7 +137,7 @@ fn form_of(path: &Path) -> Result<Option<Form>> {
     })
 }
 
-/// The quarantine at `path`, or those in that folder, oldest first.
+/// Returns the quarantine at `path`. If `path` is a folder of quarantines, returns all of them, oldest first.
 fn quarantines_at(path: &Path) -> Result<Vec<(PathBuf, Form)>> {
     if let Some(form) = form_of(path)? {
         return Ok(vec![(path.to_owned(), form)]);
@@ -145,8 +145,8 @@ fn quarantines_at(path: &Path) -> Result<Vec<(PathBuf, Form)>> {
     let mut found = BTreeMap::new();
     for name in files::list(path)? {
         let inner = path.join(&name);
-        // Other logs hold metadata, or are copies from a repair. Replaying their writes would bring deleted
-        // keys back.
+        // Use only logs that contain discarded writes. Other quarantined logs hold metadata, or are copies
+        // from a repair, and replaying their writes would bring deleted keys back.
         let has_lost_writes = |form: &Form| match form {
             Form::File => name.ends_with(".rdb"),
             Form::Log => first_lsn_of(&inner).is_some(),
@@ -268,7 +268,8 @@ impl Quarantine {
             let database = DatabaseId(key.database.try_into()?);
             let name = &key.name[..];
             self.load(database, name, key.value.as_ref(), key.expires_at_ms)?;
-            // Reading has turned the score that marks a partitioned set's key into 0.
+            // A partitioned set's key is marked by the score -0, which reading the RDB file has turned into
+            // 0. Restore the mark.
             if let ValueRef::SortedSet(set) = key.value.as_ref()
                 && let (1, Some((member, _))) = (set.len(), set.nth(0))
                 && Directory::for_member(member).is_some()
@@ -357,7 +358,8 @@ impl Quarantine {
         Ok(())
     }
 
-    /// Takes the queues that the log in `path` has changed out of the keys, which must have been read.
+    /// Finds the job queues that the log in `path` has changed, and moves them from the ordinary keys to
+    /// `queues`. The keys must have been read first.
     fn read_jobs(&mut self, path: &Path, patterns: &[String]) -> Result<()> {
         if patterns.is_empty() {
             return Ok(());
@@ -452,7 +454,8 @@ impl Quarantine {
         self.known.iter().filter(is_due).map(|((_, key), _)| &key[..]).collect()
     }
 
-    /// Whether the value is a partitioned sorted set of which some parts are not here.
+    /// Whether the value is a partitioned sorted set, and some of its parts are missing from these
+    /// quarantines.
     fn lacks_parts(&self, value: ValueRef<'_>) -> bool {
         let has = |set: Directory, part| {
             let slot = self.slots.get(&set.slot(part));

@@ -28,7 +28,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Drops the jobs that are no longer in the list, which has these elements.
+    /// Drops the jobs that are not among `elements`, the current contents of the list.
     pub fn keep_only<'e>(&mut self, elements: impl Iterator<Item = &'e [u8]>) {
         let mut left = HashMap::new();
         elements.for_each(|element| *left.entry(element.to_vec()).or_default() += 1);
@@ -41,7 +41,7 @@ fn take(counts: &mut HashMap<Vec<u8>, usize>, job: &[u8]) -> bool {
     counts.get_mut(job).filter(|count| **count > 0).map(|count| *count -= 1).is_some()
 }
 
-/// The queues of some quarantines, by database and name.
+/// The job queues that were found in the quarantines, by database and name.
 #[derive(Default)]
 pub(super) struct Queues(pub BTreeMap<(DatabaseId, Vec<u8>), Queue>);
 

@@ -1,4 +1,5 @@
-//! Selects keys and reads them from the archive, in rounds of slots.
+//! Selects keys and reads them from the archive. The slots are read in several rounds if they do not all fit
+//! into memory.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +28,7 @@ use crate::progress::new_bar;
 /// Margin for fencing tokens that the old cluster may have issued in epochs that the archive lacks.
 const TOKEN_MARGIN: i64 = 1000 << 32;
 
-/// The option that limits the size of a round.
+/// The `--memory` option, which limits how many slots are rebuilt in memory at once.
 #[derive(Args)]
 pub(super) struct Memory {
     /// About how much memory this program may take, such as 4gb; default: half of what is available
@@ -142,7 +143,7 @@ pub(super) fn return_in_flight(slot: &mut Slot) -> Result<()> {
 pub(super) struct Extras {
     /// The slot and the stored form of each function library, by name. Empty unless all keys are wanted.
     pub libraries: BTreeMap<Vec<u8>, (SlotId, Vec<u8>)>,
-    /// The shards that are to get a library, if not all are.
+    /// For each function library that only some shards should get, the ids of those shards.
     pub shards: BTreeMap<Vec<u8>, BTreeSet<ShardId>>,
     /// Greater than every fencing token that the old cluster has given.
     pub token: i64,
@@ -153,8 +154,8 @@ pub(super) trait Source {
     /// Calls `each` with the wanted keys, slot by slot.
     fn for_each_key(&self, each: EachKey<'_>) -> Result<Extras>;
 
-    /// Calls `each` with the keys of these parts of partitioned sorted sets, after [`Self::for_each_key`] has
-    /// shown the sets. It may get other keys, too.
+    /// Calls `each` with the keys that hold these parts of partitioned sorted sets. Call this after
+    /// [`Self::for_each_key`] has reported the sets themselves. `each` may also be called with other keys.
     fn read_parts(&self, parts: &[(Directory, usize)], each: EachKey<'_>) -> Result<()>;
 
     /// The databases numbered `first` or higher that have wanted keys.
@@ -164,7 +165,7 @@ pub(super) trait Source {
     fn is_all(&self) -> bool;
 }
 
-/// A point in time that is being read.
+/// Reads the keys of one point in time from the archive.
 pub(super) struct Reading {
     pub objects: Arc<dyn Objects>,
     pub cuts: Vec<Cut>,
@@ -210,7 +211,8 @@ impl Source for Reading {
         self.read(&slots, &mut |key| if names.contains(key.name) { each(key) } else { Ok(()) }).map(drop)
     }
 
-    /// Has to read the whole point in time, unless the options or the archived setup rule out such databases.
+    /// This has to read all data of the point in time, unless the options or the archived configuration show
+    /// that there are no such databases.
     fn databases_from(&self, first: u8) -> Result<BTreeSet<u8>> {
         let mut found = BTreeSet::new();
         let is_wanted = self.databases.iter().max().is_none_or(|last| *last >= first);
@@ -234,7 +236,8 @@ impl Reading {
         each: &mut dyn FnMut(Key<'_>) -> Result<()>,
     ) -> Result<Extras> {
         let rounds = rounds(&self.cuts, &Vec::from_iter(slots.iter().copied()), self.memory_bytes);
-        // Half of the bar is for reading, and half for handing the keys on.
+        // Count each byte twice: half of the progress bar is for reading, and half for passing the keys to
+        // `each`.
         let bar = new_bar(rounds.iter().map(|slots| 2 * bytes_to_read(&self.cuts, slots)).sum());
         bar.set_style(indicatif::ProgressStyle::with_template("{bar:40} {percent} %, {eta} to go")?);
         let mut extras = Extras::default();

@@ -1,6 +1,6 @@
-//! Finds the keys that an accident has removed. Each shard's log is replayed up to the accident. The
-//! accident's own records are replayed one mutation at a time, so every key has the value that it had when it
-//! was removed.
+//! Finds the keys that an accident (an unwanted flush or deletion) has removed. Each shard's log is replayed
+//! up to the accident. The accident's own records are replayed one mutation at a time, so every key has the
+//! value that it had when it was removed.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,13 +55,13 @@ struct Removed {
     value: Value,
     expiry_ms: Option<u64>,
     point: Point,
-    /// A client has changed the key since.
+    /// Whether a client has changed the key since it was removed.
     is_written_since: bool,
 }
 
 type BySlot = BTreeMap<SlotId, BTreeMap<(DatabaseId, Vec<u8>), Removed>>;
 type Visit<'v> = &'v mut dyn FnMut(&RecordView<'_>, &Changes<'_>) -> Result<()>;
-/// Whether this mutation's removal is the one being searched for.
+/// A predicate that says whether a mutation is one of the removals that the operator wants to undo.
 type IsMeant<'m> = &'m dyn Fn(&RecordView<'_>, &Changes<'_>, DatabaseId, &Mutation<'_>) -> bool;
 
 /// A range of one shard's records, and how to restore the state before them.
@@ -101,7 +101,8 @@ impl<'c> Replay<'c> {
         Ok(Self { timeline, lsns, cut, slots: BTreeSet::new() })
     }
 
-    /// Visits the records in `lsns`. Reading begins earlier, to pick up the notes that name their writers.
+    /// Visits the records in `lsns`. Reading begins earlier in the log, to pick up the entries that identify
+    /// the clients that wrote these records.
     fn visit(&self, catalog: &Catalog, visit: Visit<'_>) -> Result<()> {
         let all = &self.timeline.chunks;
         let Range { start, end } = self.lsns.clone();
@@ -180,7 +181,8 @@ impl Removed {
 }
 
 impl<'c> Accident<'c> {
-    /// Finds the records. `writer` is a [`writer_word`]; `None` matches all writers.
+    /// Finds the log records that removed the data. `writer` identifies a client as [`writer_word`] formats
+    /// it; `None` matches all clients.
     pub(super) fn find(
         catalog: &'c Catalog,
         (kind, places, writer): (Kind, &[Place], Option<String>),
@@ -236,7 +238,8 @@ impl<'c> Accident<'c> {
         rounds(&cuts, &Vec::from_iter(slots), self.memory_bytes)
     }
 
-    /// Visits the clients' records of all shards that may be later than one of these points.
+    /// Visits the records that clients wrote, in all shards, if they may be later than one of these log
+    /// positions.
     fn visit_later(
         &self,
         points: &[Point],
@@ -276,9 +279,11 @@ impl<'c> Accident<'c> {
             let Some(keys) = found.get_mut(&record.header.slot) else { return };
             for (database, mutation) in &changes.mutations {
                 let own = match mutation {
-                    // Only the tools send values in pieces.
+                    // Skip the pieces of an unfinished transfer. They are not a client's write, because only
+                    // holdfast's tools send values in pieces.
                     _ if *database == DatabaseId::UNFINISHED => continue,
-                    // RENAME from another slot and commands that store a result are logged like this, too.
+                    // Not only RESTORE is logged as this mutation, but also RENAME from another slot and
+                    // commands that store a result.
                     Mutation::Restore { key, value, .. }
                         if keys.get(&(*database, key.to_vec())).is_some_and(|old| old.has_value(value)) =>
                     {
@@ -306,8 +311,10 @@ impl<'c> Accident<'c> {
         })
     }
 
-    /// Finds the record (position, end, slot) that closed each part after its set was removed. `parts` maps a
-    /// part's open key to that removal. Parts that are still open are not in the result.
+    /// When a partitioned sorted set is removed, each shard later closes (deletes) its parts of the set. This
+    /// finds the record that closed each part, and returns the record's position, end and slot. `parts` maps
+    /// a part's open key to the position at which its set was removed. Parts that are still open are not in
+    /// the result.
     fn closings(&self, parts: &BTreeMap<Vec<u8>, Point>) -> Result<BTreeMap<Vec<u8>, (Point, Lsn, SlotId)>> {
         let mut found: BTreeMap<Vec<u8>, (Point, Lsn, SlotId)> = BTreeMap::new();
         self.visit_later(&Vec::from_iter(parts.values().copied()), &mut |point, record, changes| {
@@ -317,9 +324,9 @@ impl<'c> Accident<'c> {
                 let Some((name, &ended)) = mutation.key().and_then(|name| parts.get_key_value(name)) else {
                     continue;
                 };
-                // A part's closing also counts if it is dated before the set's removal, because clocks
-                // differ. The closing is ignored if the part was reopened before that removal, because an
-                // earlier undo had then restored the set.
+                // The record that closed a part counts even if its time is before the set's removal, because
+                // the shards' clocks differ. But the record is ignored if the part was reopened before that
+                // removal, because an earlier undo had then restored the set.
                 let is_settled =
                     |known: Point| known.is_after(ended) && !(point.is_after(ended) && known.is_after(point));
                 match mutation {
@@ -348,7 +355,7 @@ impl Source for Accident<'_> {
             for replay in &self.replays {
                 replay.replay(self.catalog, &round, is_meant, &mut found)?;
                 found.values_mut().for_each(|keys| keys.retain(|(_, name), _| self.wanted.has(name)));
-                // Each shard has libraries of its own.
+                // Each shard has its own function libraries.
                 for (slot, libraries) in found.extract_if(.., |_, _| self.kind == Kind::Functions) {
                     for ((_, name), library) in libraries {
                         let ValueRef::String(text) = library.value.as_ref() else { continue };

@@ -18,14 +18,16 @@ use crate::client::retry::through_failovers;
 use crate::client::servers::Servers;
 use crate::print::{counted, print_line};
 
-/// A change of users waits for unresponsive nodes.
+/// The timeout is long because a change of users waits for nodes that do not respond.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The setup of each shard with the time at which it was written, or why it cannot be read.
+/// The archived setup (users and configuration) of each shard with the time at which it was written, or the
+/// reason why it cannot be read.
 pub(super) struct Setups(Vec<(ShardId, holdfast_archive::Result<(u64, Setup)>)>);
 
 impl Setups {
-    /// Reads the setups of these cuts, or the newest setups of their timelines.
+    /// Reads each shard's users and configuration as of its cut, the position at which the restore stops.
+    /// With `are_newest`, reads the newest ones of the cut's timeline instead.
     pub(super) fn read(objects: &dyn Objects, cuts: &[Cut], are_newest: bool) -> Self {
         let read = |cut: &Cut| setup::at(objects, cut.timeline, (!are_newest).then_some(cut.at_ms));
         Self(cuts.iter().filter(|cut| !cut.is_gone).map(|cut| (cut.timeline.shard, read(cut))).collect())
@@ -42,7 +44,8 @@ impl Setups {
         Self(furthest.map_or(all, |it| vec![it]).into_iter().map(|(_, read)| read).collect())
     }
 
-    /// The setup that was written last. All shards have the same users, but one may have failed earlier.
+    /// The setup (users and configuration) that was written last. All shards have the same users, but a shard
+    /// that failed early may have archived an outdated list.
     pub(super) fn latest(&self) -> Result<&Setup> {
         let valid = self.0.iter().filter_map(|(_, read)| read.as_ref().ok());
         match valid.max_by_key(|(at_ms, _)| *at_ms) {
@@ -78,7 +81,7 @@ pub(super) struct Users<'u> {
     pub wanted: &'u Wanted,
     /// Whether users that exist in the target also get their old rules back.
     pub replaces: bool,
-    /// The operator has asked for users, and not only for keys.
+    /// Whether the operator has explicitly asked for users with `--users`.
     pub is_asked: bool,
     pub is_dry: bool,
 }
@@ -86,7 +89,7 @@ pub(super) struct Users<'u> {
 impl Users<'_> {
     /// Gives the target the users of `setup`.
     pub(super) fn restore(self, setup: &Setup, target: &Servers) -> Result<()> {
-        // A wrong address is reported at once.
+        // Contact the target first, so that a wrong address is reported at once.
         target.masters()?;
         through_failovers(|| self.restore_once(setup, target))
     }

@@ -25,13 +25,15 @@ pub struct UndoArguments {
     /// The client whose deletions to undo, as `holdfast wal diff` prints it: NAME/USER@ADDRESS
     #[arg(long, required_if_eq("kind", "deletions"))]
     writer: Option<String>,
-    /// Where the keys go, named as with --node. Default: the node that is asked
+    /// The node or cluster to restore the keys into, in the same form as --node. Default: the node given with
+    /// --node
     #[arg(long, value_name = "HOST:PORT")]
     into: Option<String>,
     /// Only keys that match this pattern, as SCAN's MATCH
     #[arg(long)]
     pattern: Option<String>,
-    /// Only this key; may be repeated. '"a\xff"' is read with the escapes that holdfast prints
+    /// Restore only this key; may be repeated. In double quotes, as in '"a\xff"', the key may contain the
+    /// escapes that holdfast prints
     #[arg(long, value_name = "KEY", conflicts_with = "pattern")]
     only: Vec<OsString>,
     /// List in this file the keys that exist now and are left unchanged, one on each line

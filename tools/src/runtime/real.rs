@@ -8,7 +8,7 @@ pub use std::time::Instant;
 
 pub use redis::Connection;
 
-/// Connects within `timeout`. Each read and each write may take as long.
+/// Connects within `timeout`. The same timeout applies to each read and each write.
 pub fn connect(client: &redis::Client, timeout: Duration) -> redis::RedisResult<Connection> {
     let connection = client.get_connection_with_timeout(timeout)?;
     connection.set_read_timeout(Some(timeout))?;

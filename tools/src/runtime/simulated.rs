@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 pub use tokio::time::Instant;
 use turmoil::net::TcpStream;
 
-/// How often a job looks at a channel.
+/// How often a simulated thread polls a channel while it waits.
 const POLL: Duration = Duration::from_millis(2);
 
 fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
@@ -29,7 +29,7 @@ impl io::Read for Stream {
     }
 }
 
-/// Stands for [`redis::Connection`]. It has no TLS.
+/// The simulated replacement for [`redis::Connection`]. It does not support TLS.
 pub struct Connection(Stream, redis::Parser);
 
 pub fn connect(client: &redis::Client, timeout: Duration) -> RedisResult<Connection> {
@@ -76,7 +76,7 @@ impl ConnectionLike for Connection {
     }
 }
 
-/// Stands for [`std::thread::JoinHandle`]. A panic ends the whole simulation.
+/// The simulated replacement for [`std::thread::JoinHandle`]. A panic ends the whole simulation.
 pub struct JoinHandle<T>(Rc<Cell<Option<T>>>);
 
 impl<T> JoinHandle<T> {

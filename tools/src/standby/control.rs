@@ -44,7 +44,8 @@ fn check_standby(side: &Side) -> Result<()> {
     let Some(other) = side.masters.iter().find(|it| it.standing().phase != Phase::Following) else {
         return Ok(());
     };
-    // The master that was promoted may have given its slots away since.
+    // Search all masters, including those without slots, because the master that was promoted may have given
+    // its slots away since.
     let other = side.all().find(|it| it.state.role.is_peer_writable).unwrap_or(other);
     let name = &side.name;
     let Role { standing, peer_name: peer, .. } = &other.state.role;
@@ -97,8 +98,9 @@ pub fn status(mut side: Side, is_json: bool) -> Result<ExitCode> {
     Ok(if lag.is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Gives the role `won` to the masters that have a lower term. The first master (the master of slot 0) is
-/// changed first, because it decides between a promotion and a switch.
+/// Opens a cluster for writes: gives the role `won` to each master whose term is lower than the term of
+/// `won`. The master of slot 0 is changed first, because it decides which one wins if a promotion and a
+/// switch compete.
 pub fn open(side: &mut Side, won: &Role) -> Result<()> {
     let began = Instant::now();
     loop {
@@ -139,7 +141,7 @@ pub fn open(side: &mut Side, won: &Role) -> Result<()> {
     }
 }
 
-/// Asks the service for a switch, and waits for its end.
+/// Asks the running `holdfast standby follow` service for a switch, and waits until the switch has ended.
 pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
     look_at_all(&mut side).and_then(|()| check_standby(&side))?;
     let name = side.name.clone();
@@ -178,7 +180,8 @@ pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
                 return Ok(());
             }
             Phase::Open if is_silent => {
-                // Masters that were added since then already accept writes, and must not be opened again.
+                // Keep only the masters that still follow. Masters that were added after the switch already
+                // accept writes, and must not be opened again.
                 side.masters.retain(|it| it.standing().phase == Phase::Following);
                 open(&mut side, role)?;
                 bail!(

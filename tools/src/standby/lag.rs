@@ -13,7 +13,8 @@ use crate::print::{Colour, Painter, counted, human_bytes, table};
 
 /// If a standby is fewer than this many seconds behind, its source is considered alive.
 const ALIVE_S: f64 = 2.0;
-/// A standby service that cannot attach to the masters stores the reason about this often.
+/// While the standby service cannot attach to the standby's masters, it stores the reason there about once in
+/// this many ms.
 const REPORTED_MS: u64 = 5000;
 
 /// How far a standby has replicated one shard of the source.
@@ -36,13 +37,13 @@ pub struct Lag {
     behind_seconds: Option<f64>,
     behind_bytes: u64,
     uncopied_slots: usize,
-    /// Some slots have been copied again, and others have not yet.
+    /// Whether some slots have been copied again while others have not been yet.
     is_mixed: bool,
     /// Whether the standby has lost data, or differs from the source.
     is_doubtful: bool,
     /// Whether some of the standby's masters have a transaction that other masters lack.
     pub is_torn: bool,
-    /// Each slot was found equal to the source's after this time, ms since 1970.
+    /// The time, in ms since 1970, since which every slot has been compared and found equal to the source's.
     pub equal_ms: Option<u64>,
     pub is_followed: bool,
     pub trouble: Option<String>,

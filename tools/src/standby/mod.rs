@@ -3,7 +3,8 @@
 //! is stored at the masters, with the data. The other commands talk only to one cluster. Modules in layer
 //! order.
 
-/// Who may write: the rules for switches and promotions, and their model.
+/// The rules that decide which cluster accepts writes after a switch or a promotion, and a model that checks
+/// them.
 mod rules;
 /// One of the two clusters: finds its masters, and changes their roles.
 mod side;
@@ -84,14 +85,15 @@ impl Both {
 enum StandbyVerb {
     /// Copy the source into an empty standby, and keep following it. After a switch the direction reverses
     Follow {
-        /// First do what `copy-again` does. Do not use this in a service: each start would copy again
+        /// First do what `copy-again` does. Do not use this option in a service definition, because every
+        /// restart would copy all data again
         #[arg(long)]
         copy_again: bool,
         #[command(flatten)]
         both: Both,
     },
-    /// Quarantine the data that only the standby or a superseded cluster has, and let the service copy all
-    /// slots again
+    /// Quarantine (move aside) the data that only the standby or a former source has, and let `standby
+    /// follow` copy all slots again
     CopyAgain {
         #[command(flatten)]
         both: Both,
@@ -127,13 +129,13 @@ enum StandbyVerb {
         #[command(flatten)]
         to: To,
     },
-    /// End the pair at the cluster that --to names: it takes writes, and does not block writes at the other
-    /// one
+    /// Make the cluster that --to names independent of the other cluster. Afterwards it accepts writes, and
+    /// no longer blocks writes at the other cluster
     End {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Open a standby even if its copy is not complete
+        /// Open a standby for writes even if its copy is not complete
         #[arg(long)]
         partial: bool,
         #[command(flatten)]

@@ -22,7 +22,7 @@ const KEEP_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A standby whose clock is more than this many ms ahead of its source's clock is not fit to take over.
 const CLOCK_AHEAD_MS_MAX: u64 = 2000;
 
-/// An error after which waiting does not help. It holds the message.
+/// An error that retrying will not fix. It holds the message.
 #[derive(Debug)]
 pub struct Refused(pub String);
 
@@ -37,12 +37,12 @@ impl std::error::Error for Refused {}
 /// The clusters that were named with `--from` and `--to`. Either may be the standby.
 pub struct Pair {
     pub sides: [Side; 2],
-    /// The shards whose unsent writes are being quarantined.
+    /// The threads that quarantine the writes which the other cluster never received, by shard.
     keeping: BTreeMap<Id, JoinHandle<()>>,
 }
 
-/// Makes a master quarantine the writes that any of these positions lacks, or all its writes if there are no
-/// positions. Prints where the writes are kept, and returns that path.
+/// Makes a master quarantine the writes that come after any of these log positions, or all its writes if no
+/// position is given. Prints where the writes are kept, and returns that path.
 fn keep(address: &str, login: &Login, from: &[Position]) -> Result<String> {
     let path: String = ask(&mut connect(address, login, KEEP_TIMEOUT)?, "KEEP", &[&encode(&from)])?;
     if !path.is_empty() {
@@ -62,7 +62,8 @@ fn copied_users(source: &Side, index: usize) -> Vec<String> {
     source.all().filter(|_| index == 0).flat_map(|it| it.state.role.users.clone()).collect()
 }
 
-/// The steps that delete a master's notes, except for its role.
+/// The steps that delete everything that the standby service has stored at a master, except for the master's
+/// role.
 pub fn reset() -> Vec<u8> {
     let mut steps = Vec::new();
     Step::Reset.push(&mut steps, 0, &[]);
@@ -74,7 +75,7 @@ impl Pair {
         Self { sides, keeping: BTreeMap::new() }
     }
 
-    /// The cluster with this index, and the other one.
+    /// Returns the cluster with this index, and the other cluster.
     pub fn split(&mut self, side: usize) -> (&mut Side, &mut Side) {
         let [from, to] = &mut self.sides;
         if side == 0 { (from, to) } else { (to, from) }
@@ -104,7 +105,7 @@ impl Pair {
         opened().find(|(side, role)| (*side, role.standing) == won)
     }
 
-    /// Makes the changes that the rules ask of one cluster.
+    /// Applies the role changes that the rules in `super::rules` require for the masters of one cluster.
     pub fn settle(&mut self, side: usize) -> Result<()> {
         let own = &self.sides[side];
         let other = &self.sides[1 - side];
@@ -117,7 +118,8 @@ impl Pair {
             let won = winner.map(|(side, role)| (side, role.standing));
             let standing = rules::next((side, before), won, first)
                 .filter(|_| before.takes_writes() || self.is_paired(side, master))?;
-            // A master without slots takes no part in a switch. After a promotion it may have unsent writes.
+            // A master without slots takes no part in a switch. But after a promotion, it may hold writes
+            // that the other cluster never received.
             if index >= own.masters.len() && standing.phase == Phase::Superseded && !has_superseded {
                 return None;
             }
@@ -151,11 +153,11 @@ impl Pair {
         changed
     }
 
-    /// Blocks writes at a master of a standby that was assigned its slots by hand, and therefore accepts
-    /// writes.
+    /// Blocks writes at a standby master that still accepts them because an operator assigned its slots by
+    /// hand.
     pub fn block_stray(&mut self, side: usize) -> Result<()> {
-        // Do nothing before the first copy, because a master that accepts writes then is one that another
-        // service is about to close.
+        // Do nothing before the first copy has begun. At that stage, a master that accepts writes is one
+        // whose writes another service is about to block.
         let Some(model) =
             self.in_phase(side, Phase::Following).find(|it| !it.state.progress.shards.is_empty())
         else {
@@ -247,7 +249,8 @@ impl Pair {
             let role = state.role;
             let work = move || {
                 let done = connect(&address, &login, CHANGE_TIMEOUT).and_then(|mut client| {
-                    // The role that was seen may be from before an earlier attempt had ended.
+                    // Read the role again, because the known role may date from before an earlier attempt
+                    // finished.
                     if ask::<State>(&mut client, "STATE", &[])?.role != role {
                         return Ok(());
                     }
@@ -382,7 +385,8 @@ impl Pair {
         }
     }
 
-    /// Why the cluster `side` could not take over, although it has the data.
+    /// Returns a reason why the cluster `side` could not take over even with a complete copy of the data, if
+    /// there is one.
     pub fn unfit(&self, side: usize) -> Option<String> {
         let older = "the standby has older formats than its source for storing data: upgrade it, and run \
              holdfast upgrade finish there";
@@ -404,7 +408,8 @@ impl Pair {
         let exceeds = |it: &Master, percent: u64| {
             it.state.maxmemory > 0 && it.state.memory_bytes > it.state.maxmemory / 100 * percent
         };
-        // A cache is always at its limit, and the same keys take a little more or less memory elsewhere.
+        // Allow a margin if the other cluster is at its `maxmemory`, as a cache always is. The same keys take
+        // slightly more or less memory on another node.
         let percent = if self.sides[1 - side].masters.iter().any(|it| exceeds(it, 97)) { 103 } else { 100 };
         let Master { address, state, .. } =
             self.sides[side].masters.iter().find(|it| exceeds(it, percent))?;

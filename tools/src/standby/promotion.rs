@@ -23,7 +23,7 @@ const _: () = assert!(200 * TOKENS_MARGIN < 1 << 53, "clients in Lua and JavaScr
 const TOKENS_PER_MS: i64 = 1 << 19;
 const UNDECIDED_MS_MAX: u64 = 1 << 30;
 
-/// A fencing token above all that the other cluster can have given.
+/// Returns a fencing token that is higher than every token that the other cluster can have issued.
 fn first_token(side: &Side) -> Result<i64> {
     let states = || side.masters.iter().map(|it| &it.state);
     let known = states().flat_map(|it| [it.progress.tokens, it.role.tokens]);
@@ -39,15 +39,15 @@ fn first_token(side: &Side) -> Result<i64> {
     Ok(known.fold(side.survey(CHANGE_TIMEOUT)?.tokens, i64::max).saturating_add(margin))
 }
 
-/// Whether the masters may have different parts of a transaction when they begin to accept writes. The
-/// masters are opened one after the other, so this can also happen if transactions that span masters are
-/// still arriving.
+/// Whether a transaction that spans several masters may be only partly applied when the masters begin to
+/// accept writes. The masters are opened one after the other, so this can also happen if such transactions
+/// are still arriving.
 fn may_tear(side: &Side, lag: &Lag) -> bool {
     let mut shards = side.masters.iter().flat_map(|it| it.state.progress.shards.values());
     lag.is_torn || lag.is_source_alive() && shards.any(|it| it.spread_lsn > 0)
 }
 
-/// `None` if the cluster is no standby.
+/// Returns how far the cluster is behind its source, or `None` if the cluster is not a standby.
 fn lag_of(side: &Side) -> Option<Lag> {
     (side.masters.iter().all(|it| it.standing().phase == Phase::Following) || side.stray().is_some())
         .then(|| Lag::of(side))
@@ -65,8 +65,8 @@ fn check_complete(is_complete: bool, partial: bool) -> Result<()> {
     Ok(())
 }
 
-/// Makes the cluster independent of the other one: it takes writes, and neither supersedes the other nor
-/// keeps log for it.
+/// Makes the cluster independent of the other cluster. Afterwards it accepts writes, no longer blocks writes
+/// at the other cluster, and no longer keeps log for it.
 pub fn end(mut side: Side, yes: bool, partial: bool) -> Result<()> {
     look_at_all(&mut side)?;
     let name = side.name.clone();
@@ -185,7 +185,8 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
         print_line(format!("\n{name} can be promoted. Nothing was changed"));
         return Ok(());
     }
-    // A tired operator who meant `switch` types yes without reading.
+    // If the source is still in use, ask for a different answer than yes. A tired operator who meant to run
+    // `switch` would type yes without reading.
     let is_in_use =
         closed.standing().phase == Phase::Superseded || lag.as_ref().is_some_and(Lag::is_source_alive);
     ask(&if is_in_use { format!("fence {source}") } else { "yes".to_owned() })?;

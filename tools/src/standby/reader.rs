@@ -20,9 +20,10 @@ use super::side::ask;
 use crate::client::nodes::NodeClient;
 use crate::runtime::{Instant, sleep};
 
-/// The least time between two requests while the standby keeps up. Fewer answers cost the source less.
+/// Minimum time between two requests to the source while the standby keeps up. Fewer requests put less load
+/// on the source.
 const PERIOD: Duration = Duration::from_millis(20);
-/// Most slots in a request for snapshots.
+/// Maximum number of slots in one request for slot snapshots.
 const SLOTS_MAX: usize = 4096;
 /// The pace of the comparison: the number of slot digests that are requested at once, and the pause per
 /// megabyte of compared data, which is also the minimum pause per request. So comparing 10 GB takes about
@@ -30,7 +31,7 @@ const SLOTS_MAX: usize = 4096;
 const COMPARISON: (u16, Duration) = (512, Duration::from_secs(1));
 const URGENT_COMPARISON: (u16, Duration) = (4096, Duration::from_millis(30));
 
-/// What a reader needs of its session.
+/// The interface through which a reader passes data to its session, and asks for the standby's state.
 pub trait Outlet {
     /// Passes what was read to all masters of the standby. Blocks while the masters are behind.
     fn deliver(&self, delivery: Delivery) -> Result<()>;
@@ -41,7 +42,7 @@ pub trait Outlet {
     fn wanted(&self, shard: Id, since: Instant) -> Vec<u16>;
     /// The highest format level that both this program and the standby support.
     fn format_level(&self) -> u16;
-    /// The source's users may have changed.
+    /// Tells the session that the source's users may have changed.
     fn note_users(&self);
     /// Whether a master of the standby waits for all slots to be compared.
     fn is_in_doubt(&self) -> bool;
@@ -62,7 +63,8 @@ impl Reader<'_> {
         self.outlet.deliver(Delivery { shard: self.shard, asked, news })
     }
 
-    /// Reads until an error. Calls `is_continued` before it delivers records, and `is_well` after that.
+    /// Reads the shard until an error occurs. Calls `is_continued` before it delivers records, and `is_well`
+    /// after it has delivered them.
     pub fn run(
         &mut self,
         mut is_continued: impl FnMut(),
@@ -71,10 +73,11 @@ impl Reader<'_> {
         let mut versions = (None, None);
         let mut wanted = Vec::new();
         let mut copied_at = Instant::now();
-        // The beginning of a group that is longer than a chunk.
+        // The records received so far of a command or transaction that is longer than one chunk.
         let mut open: Option<Chunk> = None;
         let mut has_copied = false;
-        // A service that is restarted often must not always compare the same slots.
+        // Start the comparison at an arbitrary slot, so that a service that is restarted often does not
+        // always compare the same slots.
         let mut next_compared = self.position.lsn as u16 % SLOT_COUNT;
         let mut comparison_due = Instant::now();
         loop {
@@ -188,7 +191,7 @@ fn join(open: &mut Option<Chunk>, mut chunk: Chunk) -> Option<Chunk> {
     open.take_if(|chunk| !chunk.is_open)
 }
 
-/// The part to which the slot's next steps belong.
+/// Returns the snapshot part to which the slot's next steps must be added.
 fn part_of(parts: &mut Vec<SlotSnapshotPart>, slot: u16, is_first: bool) -> &mut SlotSnapshotPart {
     if is_first || parts.last().is_none_or(|last| last.slot != slot) {
         parts.push(SlotSnapshotPart { slot, is_first, steps: Vec::new(), origin: None });
@@ -196,7 +199,7 @@ fn part_of(parts: &mut Vec<SlotSnapshotPart>, slot: u16, is_first: bool) -> &mut
     parts.last_mut().expect("a part was added if there was none")
 }
 
-/// Turns chunks of a slot snapshot into steps.
+/// Converts chunks of a slot snapshot into the steps that load the snapshot at the standby's master.
 fn decode_snapshot(
     decoder: &mut SlotSnapshotDecoder,
     mut chunks: &[u8],

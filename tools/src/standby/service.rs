@@ -19,7 +19,8 @@ const TICK: Duration = Duration::from_millis(100);
 /// How often the clusters are polled while all is well. The operator's requests are stored at the standby.
 const LOOK_AT_STANDBY: Duration = Duration::from_millis(300);
 const LOOK_AT_SOURCE: Duration = Duration::from_secs(2);
-/// Errors of the standby that recur, and are reported for this long after each time.
+/// Error codes of the standby that tend to recur. After each occurrence, the error stays in the status report
+/// for the time that is given below.
 const LASTING: [&str; 4] = ["OOM", "MISCONF", "DIFFERS", "NEWER"];
 const LASTING_SHOWN: Duration = Duration::from_secs(5);
 /// Error codes of a failed login. The service keeps waiting until the user exists, but an operator should be
@@ -27,7 +28,8 @@ const LASTING_SHOWN: Duration = Duration::from_secs(5);
 const LOGIN: [&str; 3] = ["NOAUTH", "WRONGPASS", "NOPERM"];
 /// How long after the beginning of a switch any service may report it.
 const REPORT_MS: u64 = 4000;
-/// Attempts for one request for a switch, and the pause between two. Each stops the source's writes.
+/// Number of attempts for one requested switch, and the delay between two attempts. Each attempt pauses the
+/// source's writes.
 const ATTEMPTS: u32 = 3;
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -57,7 +59,8 @@ struct Service {
 #[derive(Clone, Copy, PartialEq)]
 pub enum Task {
     Follow,
-    /// Quarantines what only the standby has, and begins a new copy. It leaves that copy to another service.
+    /// Quarantines the data that only the standby has, and begins a new copy. Then it exits, and the running
+    /// `follow` service carries out the copy.
     CopyAgain,
     CopyAgainAndFollow,
 }
@@ -116,7 +119,7 @@ pub fn follow(sides: [Side; 2], task: Task) -> Result<()> {
 }
 
 impl Service {
-    /// Does what is due, and returns the state in one line.
+    /// Runs one iteration of the service, and returns a line that describes the current state.
     fn tick(&mut self) -> Result<String> {
         self.look();
         let [from, to] = &self.pair.sides;
@@ -145,7 +148,8 @@ impl Service {
             )));
         }
         if !is_standby || self.copies_again {
-            // A standby whose masters do not answer may only be slow: its session will notice.
+            // Keep the session if none of the standby's masters has answered. They may only be slow, and the
+            // session itself notices a real failure.
             self.session.take_if(|(side, _)| !self.pair.sides[*side].masters.is_empty());
             settled?;
             return self.without_standby(&names);
@@ -174,7 +178,8 @@ impl Service {
             }
         });
         for side in 0..2 {
-            // `cluster recover` gives a cluster a new id. The roles say whether it is one of the pair.
+            // `cluster recover` gives a cluster a new id. So use the masters' stored roles to decide whether
+            // a cluster with an unknown id is one of the two paired clusters.
             let (own, other) = self.pair.split(side);
             let is_paired = |it: &mut State| {
                 Some(it.role.peer) == other.cluster
@@ -195,7 +200,7 @@ impl Service {
         }
     }
 
-    /// Ends whatever an interrupted switch or a promotion has left to do.
+    /// Finishes the steps that an interrupted switch or a promotion has left undone.
     fn settle(&mut self) -> Result<()> {
         let mut done = Vec::new();
         for side in 0..2 {
@@ -265,7 +270,8 @@ impl Service {
                         "another service copies {source} to {standby}; this service takes over if the other stops"
                     ));
                 }
-                // Poll the source again now, because a switch may have frozen it since the last poll.
+                // Poll the source again now, because a switch may have stopped its writes since the last
+                // poll.
                 self.looks[1 - side] = Instant::now();
                 let trouble = lasting.clone().unwrap_or_default();
                 let is_full = self.lasting.as_ref().is_some_and(|(failure, ..)| failure.has_code(&["OOM"]));
@@ -329,7 +335,8 @@ impl Service {
         let Some(State { role, now_ms, .. }) = source.first().map(|it| &it.state) else { return Ok(()) };
         let Standing { term, switch, .. } = role.standing;
         let is_followed = self.session.is_some() || standby.first().is_some_and(|it| it.state.is_attached);
-        // Another service may have made the switch, and knows more about it.
+        // Report a switch here only after a delay. Another service may have made the switch, and that service
+        // can report more details.
         let late = (*now_ms > term + REPORT_MS).then(|| {
             format!(
                 "The switch was completed late, after up to {:.2} s without writes",
@@ -392,7 +399,8 @@ impl Service {
         print_line(format!("not switched: {error:#}"));
         // Apply the rules immediately, because the source may be frozen and reject writes.
         self.settle()?;
-        // A source that has not answered may be frozen without this service knowing it.
+        // Poll the source, because if it has not answered, it may have stopped accepting writes without this
+        // service knowing.
         self.pair.sides[1 - side].look();
         self.note_end_of_pause();
         if is_last && self.pair.in_phase(side, Phase::Following).next().is_some() {

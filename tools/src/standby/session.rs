@@ -30,7 +30,7 @@ const HEARTBEAT: Duration = Duration::from_millis(400);
 /// four times a second, whereas a master of the standby has to wait for its replicas.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(15);
-/// Deliveries that may wait for a master of the standby, of up to 8 MiB each.
+/// Maximum number of deliveries that are queued for one master of the standby. Each has up to 8 MiB.
 const QUEUE_LENGTH: usize = 8;
 
 /// What a master of the standby has acknowledged.
@@ -40,14 +40,14 @@ struct Stored {
     lacking: BTreeMap<Id, Lacking>,
 }
 
-/// What the service knows about the source, for the masters to store.
+/// What the service knows about the source. The standby's masters store this information with their progress.
 #[derive(Default)]
 struct Report {
     trouble: String,
     /// Why the standby has refused the newest libraries.
     functions_trouble: Option<String>,
     addresses: Vec<String>,
-    /// `None` until the source has answered.
+    /// The source's shards; `None` until the source has answered.
     shards: Option<Vec<Id>>,
     /// See [`Outlet::format_level`].
     format_level: u16,
@@ -58,7 +58,7 @@ struct Shared {
     failure: Mutex<Option<anyhow::Error>>,
     report: Mutex<Report>,
     stored: Vec<Mutex<Stored>>,
-    /// Why the reader of a shard has failed, until it works again.
+    /// For each shard whose reader has failed, the error. The entry is removed when the reader works again.
     troubles: Mutex<BTreeMap<Id, String>>,
     have_users_changed: AtomicBool,
     /// Deliveries of [`News::WentBack`] that a master has not stored yet.
@@ -113,8 +113,9 @@ impl Outlet for Queues {
     }
 }
 
-/// Readers that start together wait until each knows whether its shard has gone back in time. Otherwise a
-/// migration could replace a slot whose writes its old owner has lost.
+/// A barrier for readers that start together. They wait until each has checked whether its shard has lost log
+/// that the standby already holds. Otherwise a migration could replace a slot at the standby, although the
+/// slot's old owner has lost some of its writes.
 #[derive(Clone, Default)]
 struct Start(Arc<()>);
 
@@ -231,7 +232,8 @@ impl Session {
                     continue;
                 }
                 Some(Reading::Stopped(position)) => position,
-                // The log of a shard that was added has the slots that have migrated to it.
+                // A shard that was added to the source has no stored position yet. Its log contains the data
+                // of all slots that have migrated to it.
                 None => match self.queues.positions(state.shard) {
                     Some((least, _)) => least,
                     None if is_copied => state.first,

@@ -19,7 +19,7 @@ pub fn copy(source: &Side, standby: &mut Side) -> Result<Option<String>> {
     let mut from = connect_to(source)?;
     let mut to = connect_to(standby)?;
     copy_settings(&mut from[0], &mut to[0]).context("settings are not copied")?;
-    // Each master has the scripts that were loaded there.
+    // Copy the scripts of all masters, because each master has only the scripts that were loaded on it.
     source.check_whole().and_then(|()| copy_scripts(&mut from, &mut to)).context("scripts are not copied")?;
     Ok(warning)
 }

@@ -22,12 +22,12 @@ pub struct Pause {
 }
 
 impl Pause {
-    /// One of the clusters takes writes again.
+    /// Ends the pause. Call this when one of the clusters accepts writes again.
     pub fn end(&mut self) {
         self.ended += self.since.take().map_or(Duration::ZERO, |since| since.elapsed());
     }
 
-    /// The pause for the operator; empty if there was none.
+    /// Describes the pause of writes for the operator. The text is empty if there was no pause.
     pub fn text(&self, max_pause: Duration) -> String {
         let seconds = self.ended.as_secs_f64();
         match self.since {
@@ -58,7 +58,7 @@ pub fn check_ready(pair: &Pair, side: usize, session: &Session, max_pause: Durat
         bail!("{address} has requirepass-previous: first finish the change of the password");
     }
     let ages: Option<Vec<u64>> = session.progress().iter().map(|it| it.behind_ms(it.heard_ms)).collect();
-    // An idle standby is a quarter of a second behind.
+    // Even an idle standby is reported as about a quarter of a second behind.
     let behind = ages.and_then(|all| all.into_iter().max()).context("the copy is not complete")?;
     let behind = Duration::from_millis(behind);
     ensure!(

@@ -13,7 +13,7 @@ use crate::print::print_line;
 
 const DEFAULT: &str = "default";
 
-/// A change of users waits for unresponsive nodes.
+/// The timeout is long because a change of users waits for nodes that do not respond.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn users_of(side: &Side, timeout: Duration) -> Result<(NodeClient, BTreeMap<String, String>)> {

@@ -14,21 +14,22 @@ pub struct UpArguments {
     #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "main")]
     #[arg(value_parser = |name: &str| holdfast_server::config::check_replica_set_name(name).map(|()| name.to_owned()))]
     pub(super) replica_set: Option<String>,
-    /// Number of masters of a cluster: at least three, so that a majority outlives one machine [default: 3]
+    /// Number of masters of a cluster: at least three, so that a majority survives the loss of one machine
+    /// [default: 3]
     #[arg(long)]
     pub(super) masters: Option<u16>,
     /// Replicas of each master of a cluster [default: 1]
     #[arg(long)]
     pub(super) replicas: Option<u16>,
-    /// Redis's name for what --replica-set starts.
+    /// Accepts `--sentinel`, which Redis users may type when they mean --replica-set.
     #[arg(long, hide = true)]
     pub(super) sentinel: bool,
-    /// Data port of the first node; the others take the next ports. Each bus port is 10000 above [default:
-    /// 7000]
+    /// Data port of the first node; the other nodes take the next ports. Each node's bus port is its data
+    /// port plus 10000 [default: 7000]
     #[arg(long, short)]
     pub(super) port: Option<u16>,
-    /// Directory for the nodes' data. It remembers the layout, the ports and the options, so the next up
-    /// needs none of them
+    /// Directory for the nodes' data. The layout, the ports and the options are stored there, so you need not
+    /// repeat them in the next `holdfast up`
     #[arg(long, short, default_value = "data")]
     pub(super) dir: PathBuf,
     /// Address to bind and announce [default: 127.0.0.1]
@@ -42,7 +43,8 @@ pub struct UpArguments {
     pub(super) replace_lost: bool,
     #[command(flatten)]
     pub(super) login: Login,
-    /// Remove an option that an earlier up was given: --forget requirepass, --forget 'user app'
+    /// Remove an option that was kept from an earlier `holdfast up`: --forget requirepass, --forget 'user
+    /// app'
     #[arg(long, value_name = "OPTION")]
     pub(super) forget: Vec<String>,
     /// Options for every node, as holdfast server takes them: -- --appendfsync always. They are kept for the

@@ -9,7 +9,8 @@ use crate::client::nodes::NodeClient;
 
 static LOGIN: OnceLock<Login> = OnceLock::new();
 
-/// Logs in as given, or else with the nodes' `requirepass`.
+/// Sets the login for connections to the nodes: the one from the command line, or else the nodes'
+/// `requirepass`.
 pub(super) fn set_login(given: &Login, requirepass: Option<String>) {
     let password = given.password.clone().or(requirepass.filter(|_| given.user.is_none()));
     LOGIN.get_or_init(|| Login { password, ..given.clone() });
@@ -23,7 +24,8 @@ pub(super) fn connect(host: &str, port: u16) -> Result<NodeClient> {
     NodeClient::connect(host, port, LOGIN.get().unwrap_or(&Login::default()))
 }
 
-/// Whether the node on this port knows other nodes, or has slots as the only survivor.
+/// Whether the node on this port is a cluster member: it knows other nodes, or it owns slots as the only
+/// survivor.
 pub(super) fn is_member(host: &str, port: u16) -> bool {
     let info = connect(host, port).and_then(|mut node| node.fields(&["CLUSTER", "INFO"]));
     let when_empty = [("cluster_known_nodes", "1"), ("cluster_slots_assigned", "0")];

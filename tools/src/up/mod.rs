@@ -152,7 +152,7 @@ anyhow!("{error:#}\nThe change of {changed} is kept for later runs. If that chan
     }
     wait_until_serves(&mut cluster, &config, &mut ports, &progress)?;
     progress.done();
-    // From now on a second `up` may restart a node.
+    // Release the lock, so that a second `up` can restart a node from now on.
     drop(lock);
     print_welcome(&config, &ports, arguments, has_tls(&options));
     if arguments.detach {
@@ -207,8 +207,8 @@ fn start_nodes(
     for node in &mut cluster.nodes {
         let mut answers = node.wait_until_answers(&config.host, progress);
         if matches!(node.process, Process::Adopted(_)) && node.ended()?.is_some() {
-            // Start the node after all. Its previous process had just been killed, and was mistaken for a
-            // running node while it was still exiting.
+            // The node seemed to be running, but its process had just been killed and was still exiting.
+            // Start the node now.
             *node = LocalNode::start(arguments, config, configuration, node.port)?;
             answers = node.wait_until_answers(&config.host, progress);
         }

@@ -72,14 +72,16 @@ fn lasting(options: &str) -> impl Iterator<Item = &str> {
     options.lines().filter(|line| name_of(line) != "users-from-file")
 }
 
-/// The names of the lasting options that only one of the two texts has, or that they give different values.
+/// Returns the names of the options that differ between two configurations. Options that apply to only one
+/// start are ignored.
 pub(super) fn changed_names(one: &str, other: &str) -> BTreeSet<String> {
     let [one, other] = [one, other].map(|options| BTreeSet::from_iter(lasting(options)));
     one.symmetric_difference(&other).map(|line| name_of(line)).filter(|name| !name.is_empty()).collect()
 }
 
-/// The options of this start: the `kept` lines that are neither forgotten nor given again, and then the words
-/// after `--`. Also returns the names of the kept lines that stay.
+/// Returns the options for this start: the `kept` lines from the last start that `--forget` does not remove
+/// and that are not given again, followed by the options after `--`. Also returns the names of the kept lines
+/// that stay.
 pub(super) fn merge(kept: &str, forget: &[String], words: &[String]) -> Result<(String, BTreeSet<String>)> {
     let given = lines_of(words)?;
     let mut names = BTreeSet::from_iter(kept.lines().map(name_of).filter(|name| !name.is_empty()));

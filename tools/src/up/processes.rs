@@ -19,7 +19,7 @@ use crate::client::errors::Failure;
 use crate::interrupt::{INTERRUPTED, check_interrupted};
 use crate::wait::{NO_TIMEOUT, wait_until};
 
-/// How long the cluster may take to serve, and a node to stop.
+/// How long the cluster may take until it serves clients, and how long a node may take to stop.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to wait for a node that has logged an error and does not answer: it may wait for something that
 /// never comes.
@@ -236,8 +236,9 @@ impl Drop for LocalCluster {
     }
 }
 
-/// Asks all these nodes (port, process ID) at once to stop without a handover. After SIGTERM each master
-/// would hand over to a replica that is stopping, too. A node that cannot be asked still needs [`terminate`].
+/// Asks all these nodes (port, process ID) at once to stop without a handover. SIGTERM is not used for this,
+/// because each master would then hand over to a replica that is also stopping. A node that cannot be asked
+/// must still be stopped with [`terminate`].
 pub(super) fn ask_all_to_stop(host: &str, nodes: &BTreeMap<u16, u32>) {
     let ask = |port: u16, pid: u32| -> Result<()> {
         let mut node = connect(host, port)?;

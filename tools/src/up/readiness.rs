@@ -120,8 +120,8 @@ pub(super) fn wait_until_serves(
     } else {
         (TIMEOUT_WITHOUT_ALL, format!(", without the nodes on {unanswering:?}, which do not answer"))
     };
-    // Check each node twice, because a master that was ready early loses its lease if the voters take much
-    // longer.
+    // Check each node twice. A master that was ready early may have stopped serving again, because its lease
+    // expires if the voters take much longer to start.
     for &port in ports.iter().chain(ports) {
         wait_for(&format!("cluster_state:ok on port {port}{without}"), timeout, || {
             cluster.check_alive()?;

@@ -101,8 +101,8 @@ pub(super) fn diff(arguments: &DiffArguments, out: &mut dyn Write) -> Result<()>
     Ok(lacking.iter().try_for_each(|what| writeln!(out, "note: {what}"))?)
 }
 
-/// The options that point another command to the same archive and cluster. The node that was asked becomes
-/// that command's target only if it belongs to that cluster.
+/// Returns the command-line options that make another command use the same archive and cluster. The node that
+/// was asked is included as that command's target only if the node belongs to that cluster.
 fn options_for(span: &Span, catalog: &Catalog, is_running: bool) -> String {
     let options = &span.options;
     let mut args = Vec::new();

@@ -50,8 +50,8 @@ fn is_quarantined(directory: &Path) -> bool {
     directory.parent().is_some_and(|parent| parent.ends_with(QUARANTINE))
 }
 
-/// The epochs of one log, from its newest segment: the header has the earlier epochs. Errors are ignored
-/// here, because the caller reads the whole log next, and then reports and explains them.
+/// Reads the epochs of one log. Only the newest segment is read, because its header lists the earlier epochs.
+/// Errors are ignored here, because the caller reads the whole log next, and then reports and explains them.
 fn epochs_of(directory: &Path) -> EpochHistory {
     let Ok(mut found) = reader::open_segments(directory) else { return Vec::new() };
     let first_lsn = found.segments.first().map(|first| first.header.first_lsn).unwrap_or_default();
@@ -64,7 +64,8 @@ fn epochs_of(directory: &Path) -> EpochHistory {
         Ok(())
     };
     let _ = read_all(found, Lsn::ZERO, &mut note);
-    // No record begins epoch zero, so no header lists it.
+    // Epoch zero is not started by a record, so no segment header lists it. Add it if the log begins before
+    // the first listed epoch.
     if history.first().is_some_and(|&(epoch, start)| epoch > Epoch::ZERO && start > first_lsn) {
         history.insert(0, (Epoch::ZERO, Lsn::ZERO));
     }

@@ -19,7 +19,8 @@ use crate::print::{counted, quoted};
 /// Arguments of `holdfast wal history`.
 #[derive(Args)]
 pub(super) struct HistoryArguments {
-    /// The key, in any database; '"a\xff"' is read as screens print it
+    /// The key, in any database. In double quotes, as in '"a\xff"', the key may contain the escapes that
+    /// holdfast prints
     #[arg(id = "KEY")]
     key: OsString,
     /// Show at most this many changes, the newest ones

@@ -1,6 +1,6 @@
 //! `holdfast wal`: reads the log of a stopped or running node, or an archive, read-only.
 
-/// What damage means for the log's node.
+/// Explains what damage in a log means for the node that owns the log.
 mod explain;
 /// Finds a log and reads it.
 mod read_log;
@@ -18,7 +18,7 @@ mod stat;
 mod verify;
 /// `history`: the changes of one key.
 mod history;
-/// The lines of `diff` for commands that remove much at once.
+/// The output of `diff` for commands that remove a lot of data at once, such as FLUSHALL.
 mod removals;
 /// `diff`: what has changed between two points in time.
 mod diff;

@@ -26,7 +26,8 @@ use crate::print::{counted, quoted, shell_word};
 /// Limits on how many writers and commands are kept, and how many are shown.
 pub(super) const ROWS_MAX: usize = 100_000;
 pub(super) const ROWS_SHOWN: usize = 20;
-/// One writer's commands of one kind in different shards count as one, if they are within this time.
+/// If one client runs the same kind of command in different shards within this many ms, the commands are
+/// shown as one.
 const COMMAND_LASTS_MS_MAX: u64 = 60_000;
 
 pub(super) type Who = Option<Arc<Writer>>;
@@ -62,9 +63,10 @@ struct Removal {
 #[derive(Default)]
 pub(super) struct Removals {
     all: Vec<(Command, Removal)>,
-    /// The removals in the group of records that is being read.
+    /// The removals in the command or transaction that is currently being read.
     open: BTreeMap<Command, Removal>,
-    /// The libraries that this group loads. FUNCTION LOAD REPLACE deletes them first.
+    /// The function libraries that the current command or transaction loads. FUNCTION LOAD REPLACE first
+    /// deletes the library, which must not be shown as a removal.
     loaded: BTreeSet<Vec<u8>>,
 }
 

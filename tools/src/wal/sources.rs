@@ -103,7 +103,7 @@ impl Span {
     }
 }
 
-/// The log of `directory`, or else those of the directories in it, in the order of their names.
+/// Returns the log of `directory`. If it has none, returns the logs of its subdirectories, sorted by name.
 fn logs_at(directory: &Path) -> Result<Vec<PathBuf>> {
     log_directory(directory).map(|own| vec![own]).or_else(|error| {
         let within = std::fs::read_dir(directory).into_iter().flatten().flatten();
@@ -157,7 +157,8 @@ impl Logs {
     }
 }
 
-/// What is known while the logs of one shard's members are read one after the other.
+/// The state that is kept while the logs of one shard's members are read one after the other, as one joined
+/// log.
 #[derive(Default)]
 struct JoinedLog {
     epochs: ShardEpochs,

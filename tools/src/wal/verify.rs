@@ -154,7 +154,7 @@ fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
     Ok(found.end_lsn)
 }
 
-/// Checks the whole log of an archive, and by its listing that no object is missing.
+/// Checks the whole log in an archive. Also checks, from the archive's listing, that no object is missing.
 pub(super) fn verify_archive(archive: &Archive, out: &mut dyn Write) -> Result<()> {
     let mut count = 0;
     for (catalog, timeline) in archive

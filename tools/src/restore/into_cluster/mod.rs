@@ -140,7 +140,8 @@ pub(super) fn restore(
     }
 }
 
-/// How many keys each member's process has evicted. A failover may make any member a master.
+/// Returns how many keys each member's process has evicted. Replicas are included, because a failover may
+/// make any member a master.
 fn evicted(servers: &Servers) -> BTreeMap<String, u64> {
     let of = |address: &String| {
         let mut info = servers.connect(address).ok()?.fields(&["INFO"]).ok()?;

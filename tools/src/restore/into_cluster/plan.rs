@@ -19,7 +19,7 @@ pub(super) enum Outcome {
     Missing,
     /// The key exists. It is replaced only with `--replace`.
     Existing,
-    /// The key exists, and stays in spite of `--replace`, because its old value is partial.
+    /// The key exists, and is kept in spite of `--replace`, because only a part of its old value is known.
     Unmerged,
     Expired,
     /// The key was written again after the accident, and was then deleted or has expired.
@@ -47,7 +47,8 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// The outcome if the key is not to be sent. `is_there` says whether the key exists in the target.
+    /// Returns the key's outcome if the key must be skipped, or `None` if it is to be sent. `is_there` says
+    /// whether the key exists in the target.
     pub fn outcome_if_skipped(&self, is_there: bool, options: RestoreOptions) -> Option<Outcome> {
         if is_there && !options.replaces {
             Some(Outcome::Existing)
@@ -65,7 +66,8 @@ impl Entry {
 pub(super) enum Plan {
     LeaveOut(Outcome),
     Value(Entry),
-    /// A partitioned sorted set. Its parts are in other slots, so it waits until all keys are read.
+    /// A partitioned sorted set. Its parts are in other slots, so it is restored only after all keys have
+    /// been read.
     Set(Entry, Directory),
 }
 

@@ -11,7 +11,7 @@ use crate::print::{counted, grouped, print_line, quoted};
 
 /// Number of key names shown.
 const EXAMPLES: usize = 3;
-/// When the key expires, in ms since 1970; 0 means that it does not expire.
+/// Maximum number of keys that a dry run lists.
 const DRY_EXAMPLES: u64 = 20;
 const CANNOT_LIST: &str = "cannot write the --list-kept file";
 

@@ -53,7 +53,8 @@ fn restore_command(entry: &Entry, payload: &[u8]) -> Cmd {
     restore
 }
 
-/// The outcome of a key that was sent. Fails if the refusal would also apply to other keys.
+/// Converts the target's reply for one key into that key's outcome. Fails if the target has refused the key
+/// for a reason that would also apply to other keys.
 fn outcome_of(refusal: Option<ServerError>, was_there: bool) -> Result<Outcome> {
     match refusal {
         Some(answer) if answer.code() == "ERR" => Ok(Outcome::Refused(text_of(&answer))),
@@ -98,7 +99,8 @@ impl<'s> Sender<'s> {
         }
     }
 
-    /// Sends the queued keys, then the partitioned sets, and then the function libraries and the token.
+    /// Sends the queued keys, then the partitioned sorted sets, and finally the function libraries and the
+    /// minimum fencing token.
     pub fn finish(&mut self, reading: &dyn Source, extras: &Extras) -> Result<()> {
         while let Some(&database) = self.batches.keys().next() {
             self.send(database)?;
@@ -159,7 +161,7 @@ impl<'s> Sender<'s> {
         Ok(())
     }
 
-    /// Gives each partitioned sorted set its key, and then the parts that the target lacks.
+    /// Restores each partitioned sorted set: first its key, and then the parts that the target lacks.
     fn send_sets(&mut self, reading: &dyn Source) -> Result<()> {
         let mut sets = std::mem::take(&mut self.sets);
         let mut parts = BTreeMap::new();
@@ -225,8 +227,8 @@ impl<'s> Sender<'s> {
             };
             copy_part(&mut read, target.database(set.database), &set.name, part, replaces).map(drop)
         })?;
-        // No members were read for the remaining parts. A part whose `open_key` was found is empty. Any other
-        // part is in an excluded shard.
+        // No members were read for the remaining parts. If a part's marker key (`open_key`) was found, the
+        // part exists and is empty. Otherwise the part is in a shard that was excluded from the restore.
         let mut lacking = BTreeSet::new();
         for (set, directory, part) in parts.into_values() {
             if opened.contains(&directory.open_key(part)) {

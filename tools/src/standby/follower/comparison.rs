@@ -1,10 +1,10 @@
-//! One round of the comparison of a master's slots with the source's.
+//! Tracks one round of comparing the slots of a standby master with the same slots at the source.
 
 use std::collections::BTreeSet;
 
 use holdfast_storage::standby::format::Origin;
 
-/// A slot whose digest was sent to the master.
+/// A slot for which the source's digest was sent to the standby's master for comparison.
 pub struct Sent {
     pub slot: u16,
     pub origin: Origin,

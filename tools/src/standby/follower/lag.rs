@@ -32,7 +32,7 @@ pub struct Lag {
 }
 
 impl Lag {
-    /// Notes the answer to a request that was sent at `asked`.
+    /// Records the end of the source shard's log, from the answer to a request that was sent at `asked`.
     pub fn note(&mut self, asked: Instant, head: &Head) {
         self.ends.truncate(ENDS_MAX - 1);
         let at = asked + Duration::from_millis(head.waited_ms);

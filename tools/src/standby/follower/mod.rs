@@ -10,9 +10,9 @@
 
 /// How far the standby is behind a shard.
 mod lag;
-/// When a slot may be replaced.
+/// Decides when a slot's data at the standby may be replaced.
 mod replacing;
-/// Which slots were found equal.
+/// Tracks which slots were found equal at the source and at the standby.
 mod comparison;
 
 use std::collections::BTreeMap;
@@ -38,13 +38,14 @@ use replacing::{Evidence, Stopped};
 
 use crate::runtime::Instant;
 
-/// A batch of slot snapshots ends at this length.
+/// A batch of slot snapshots is ended when it reaches this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
-/// A value for [`Progress::loss_epoch`] that never equals the source's value. It is needed because a source
-/// that has gone back in time may not know that it has lost data.
+/// A value for [`Progress::loss_epoch`] that never equals the source's value, so that the source is treated
+/// as having lost data. It is needed because a source that was reset to older data, for example from a disk
+/// snapshot, may not know about the loss.
 const WENT_BACK: u64 = u64::MAX;
-/// A slot's change of owner is reported as a problem when no migration in the logs has explained it for this
-/// long.
+/// If a slot changes its owner at the source, the logs normally contain its migration. The change is reported
+/// as a problem if no migration has appeared after this time.
 const UNEXPLAINED: Duration = Duration::from_secs(3);
 
 /// Steps that load a slot's snapshot, or a part of it.
@@ -59,7 +60,7 @@ pub struct SlotSnapshotPart {
 
 /// What was read from a shard.
 pub enum News {
-    /// Whole groups of records from this position on.
+    /// Log records from this position on. They never end in the middle of a command or a transaction.
     Records(Position, Head, Vec<Chunk>),
     /// The source has deleted a part of the log that the standby needs; the records continue at this
     /// position.
@@ -79,7 +80,7 @@ pub struct Delivery {
     pub news: News,
 }
 
-/// A request to the standby's master.
+/// A request that the follower sends to the standby's master.
 #[derive(Debug)]
 pub enum Batch {
     Steps(Vec<u8>),
@@ -90,7 +91,7 @@ pub enum Batch {
 /// The slots for which the standby's data does not match a shard's log.
 #[derive(Clone, Debug)]
 pub struct Lacking {
-    /// When the request was sent whose records led to this result.
+    /// The time at which the source was asked for the records on which this result is based.
     pub as_of: Instant,
     /// Whether there are any mismatched slots, in which case the standby may lack acknowledged writes.
     pub has_any: bool,
@@ -117,7 +118,7 @@ pub struct Follower {
     pub lacking: BTreeMap<Id, Lacking>,
     lags: BTreeMap<Id, Lag>,
     evidence: Evidence,
-    /// The highest [`Head::loss_epoch`] that was heard.
+    /// The highest [`Head::loss_epoch`] that any shard of the source has reported.
     loss_epoch: u64,
     /// For each shard, its [`Head::loss_epoch`] at the last time that the standby had all of the shard's
     /// slots and its whole log.
@@ -125,10 +126,11 @@ pub struct Follower {
     /// For each shard, the slots that it owns at the source but whose data it may not replace at the standby,
     /// and since when there have been such slots.
     unexplained: BTreeMap<Id, (Vec<u16>, Instant)>,
-    /// [`Progress::stopped`] may be outdated.
+    /// Whether [`Progress::stopped`] may be outdated, and has to be computed again.
     is_stopped_due: bool,
     round: Round,
-    /// The digests whose batches have not been answered.
+    /// The slot digests that were sent for comparison, and for which the standby's master has not answered
+    /// yet.
     sent: Vec<Sent>,
     /// How long a batch takes to reach the master, at most.
     pub delay: Duration,
@@ -165,7 +167,8 @@ impl Follower {
         Self { slots, progress, lags, loss_epoch, is_stopped_due: true, ..Self::default() }
     }
 
-    /// Deletes the keys that only wait to be replaced by slot snapshots, for a master that cannot hold both.
+    /// Deletes the keys that are going to be replaced by slot snapshots anyway. This is for a master that
+    /// lacks the memory to hold both the old and the new data.
     pub fn make_room(&mut self) {
         for slot in 0..SLOT_COUNT {
             let Some(origin) = self.state(slot).map(|state| state.origin) else { continue };
@@ -206,7 +209,8 @@ impl Follower {
         }
     }
 
-    /// Updates the times up to which the standby has all writes, and their ages, in the progress.
+    /// Updates the lag in the stored progress: for each shard, the time up to which the standby has all
+    /// writes, and how long ago that was.
     pub fn measure_lag(&mut self) {
         for (shard, own) in &mut self.progress.shards {
             if let Some(Moment { wall_ms, age, at }) = self.lags.get(shard).and_then(|lag| lag.reached) {
@@ -225,8 +229,8 @@ impl Follower {
                 _ => {}
             }
         }
-        // A report of stopped slots that an earlier service has stored stays valid until every shard that
-        // owns slots has answered.
+        // An earlier run of the service may have stored a report about slots that have stopped following the
+        // source. Keep that report until every shard that owns slots has answered.
         let was_any = !self.progress.stopped.is_empty();
         let lasting = self.unexplained.values().filter(|(_, since)| was_any || since.elapsed() > UNEXPLAINED);
         stopped.reassigned.extend(lasting.flat_map(|(slots, _)| slots));
@@ -269,7 +273,8 @@ impl Follower {
         }
     }
 
-    /// Forgets the shards that the source no longer has, once no slot comes from them.
+    /// Forgets each shard that the source no longer has, once no slot of the standby follows that shard any
+    /// more.
     pub fn keep_only(&mut self, shards: &[Id]) {
         self.evidence.gone = self.progress.shards.keys().filter(|id| !shards.contains(id)).copied().collect();
         let known = self.progress.shards.iter().filter(|(id, it)| it.slots == 0 && !shards.contains(id));
@@ -283,8 +288,8 @@ impl Follower {
         }
     }
 
-    /// Makes the batches for a delivery. A delivery without changes makes no batch, but may advance the
-    /// progress.
+    /// Turns what was read from a source shard into batches for the standby's master. A delivery without
+    /// changes makes no batch, but may advance the progress.
     ///
     /// # Errors
     /// When records cannot be read, or some are missing before them. The follower must not be used then.
@@ -413,7 +418,7 @@ impl Follower {
 
     /// In a cluster each master has its own libraries. Every master of the standby gets all of them.
     fn send_libraries(&mut self) {
-        // The source may have lost libraries, too.
+        // If the source has lost data, it may have lost function libraries too.
         let may_lack_some = self.evidence.has_losses || !self.progress.stopped.is_empty();
         if !self.are_libraries_due || !self.has_heard_all_owners() || may_lack_some {
             return;
@@ -440,7 +445,7 @@ impl Follower {
         }
         let is_arriving = state.arriving.contains_key(&shard);
         if !writer.is_migration() {
-            // Only the owner's clients change keys.
+            // Clients change a slot's keys only at the shard that owns the slot.
             let is_followed = if is_arriving {
                 changes_keys(body) && self.arrive(slot, shard)
             } else {
@@ -499,7 +504,7 @@ impl Follower {
         }
     }
 
-    /// Drops the data of a migration to this shard, if there are any.
+    /// Drops any data that was staged for a migration of the slot to this shard.
     fn discard(&mut self, slot: u16, shard: Id) {
         if self.state(slot).is_some_and(|state| state.arriving.contains_key(&shard)) {
             Step::Discard.push(&mut self.steps, slot, &[&shard.0]);
@@ -507,7 +512,7 @@ impl Follower {
         }
     }
 
-    /// The slot takes no more records from this shard. Its keys stay.
+    /// Stops applying this shard's records to the slot. The slot keeps its keys.
     fn unlink(&mut self, slot: u16, shard: Id, link: Link) {
         let is_linked = |it: &Origin| it.shard == shard && matches!(it.link, Link::Follows | Link::Skipped);
         if let Some(origin) = self.state(slot).and_then(|it| it.origin).filter(is_linked) {

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use holdfast_ids::{SlotId, SlotRange};
 use holdfast_storage::standby::format::{Id, Link, SlotState};
 
-/// Most ranges of slots in a message.
+/// Maximum number of slot ranges that a message lists.
 const RANGES_SHOWN: usize = 4;
 
-/// What is known about the source's losses.
+/// What is known about data that the source may have lost.
 #[derive(Default)]
 pub struct Evidence {
     /// Whether the source may have lost data since every slot was last known to follow its owner. As long as

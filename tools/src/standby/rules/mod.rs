@@ -65,14 +65,14 @@ pub fn winner(masters: impl IntoIterator<Item = (usize, Standing)>) -> Option<(u
     opened.max_by_key(|(_, one)| one.term)
 }
 
-/// How a master relates to the newest switch or promotion of either cluster. The cluster that this has opened
-/// to writes is called the winner.
+/// How a master relates to the newest switch or promotion of either cluster. The cluster that this switch or
+/// promotion has opened to writes is called the winner.
 #[derive(Clone, Copy)]
 enum Case {
     /// The master knows of the newest switch or promotion, or there was none.
     UpToDate,
-    /// The master was added to the winning cluster, so it has no term yet, and it is frozen for the next
-    /// switch.
+    /// The master was added to the winning cluster later, so it has no term yet. It has stopped accepting
+    /// writes for the next switch.
     AddedAndFrozen,
     /// The master belongs to the winning cluster, and has recorded a later switch. The masters that are
     /// frozen for that switch must learn that it has ended.
@@ -108,8 +108,8 @@ impl Case {
     }
 }
 
-/// The next standing of a master of the cluster `side`; `None` if it stays. `other_first` is the other
-/// cluster's first master.
+/// Returns the next standing of a master of the cluster `side`, or `None` if the standing does not change.
+/// `other_first` is the standing of the other cluster's first master.
 pub fn next(
     (side, own): (usize, Standing),
     winner: Option<(usize, Standing)>,

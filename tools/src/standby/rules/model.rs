@@ -24,10 +24,10 @@ fn masters_of(side: usize) -> [usize; 2] {
 struct World {
     now: [Standing; 4],
     past: [BTreeSet<Standing>; 4],
-    /// Commands that operators may still give.
+    /// Number of commands that operators may still give in this run of the model.
     commands_left: u8,
     has_promotion: bool,
-    /// The term and the cluster of the newest opening.
+    /// The term of the newest switch or promotion, and the cluster that it opened to writes.
     newest: (u64, usize),
     /// The highest term so far. A correct clock shows a higher value.
     clock: u64,
@@ -146,7 +146,7 @@ impl World {
     }
 }
 
-/// Returns the number of worlds, or the first violation.
+/// Explores all reachable states of the model. Returns their number, or the first violation of the rules.
 fn search(commands: u8, next: Next) -> Result<usize, String> {
     let mut seen = HashSet::new();
     let mut open = std::collections::VecDeque::from([World::new(commands)]);

@@ -4,7 +4,7 @@ use holdfast_storage::mutation::{FieldValue, Mutation};
 use holdfast_storage::slots::writers::Writer;
 use serde_json::{Map, Value, json};
 
-/// A client that has written; null when it is not known.
+/// Converts the client that made a write to JSON. The result is null if the client is not known.
 pub(crate) fn of_writer(writer: Option<&Writer>) -> Value {
     writer.map_or(
         Value::Null,

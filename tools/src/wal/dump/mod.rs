@@ -63,7 +63,7 @@ pub(super) fn dump(logs: &Logs, filter: &Filter, out: &mut dyn Write) -> Result<
         Logs::Archive(..) => None,
     };
     let mut print = |timeline: TimelineId, record: &RecordView<'_>, reader: &mut ChangeReader| {
-        // Show the shard only for an archive: a directory has only one.
+        // Show the shard only for an archive, because a node's directory contains only one shard.
         print_record(
             matches!(logs, Logs::Archive(..)).then_some(timeline.shard),
             record,
