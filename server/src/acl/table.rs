@@ -115,8 +115,9 @@ impl Sources {
         self.stored().is_some_and(|stored| stored.contains_key(DEFAULT))
     }
 
-    /// Returns the rules `text` of a user from this node's files, with all retired passwords removed. A user
-    /// that needs a password is never left open to logins without one.
+    /// Returns the rules `text` of a user from this node's files, with all retired passwords removed. If no
+    /// password remains, or if the files would let a user that needs a password log in without one, the user
+    /// gets the valid passwords instead. With `users-from-file`, the rules are returned unchanged.
     fn without_retired(&self, name: &str, text: String) -> String {
         let own = passwords_in(&text);
         let passwords = self.passwords.as_ref().filter(|_| !self.prefers_files);

@@ -316,8 +316,8 @@ impl Deliveries {
         self.post(Fate::NotReceived, receipts.take(usize::MAX));
     }
 
-    /// Records that a member has failed and dropped its clients' connections. For a while afterwards, closing
-    /// a connection does not confirm a receipt.
+    /// Records that the link to a member has ended while that member was forwarding clients. For a while
+    /// afterwards, closing a connection does not confirm a receipt.
     pub fn note_failure(&self) {
         self.doubts_until_ms.store(platform::monotonic_ms() + AFTER_FAILURE_MS, Relaxed);
     }

@@ -92,8 +92,8 @@ impl MessageQueue {
 
     /// Calls `send` with the locally delivered messages that may now be forwarded to other nodes, because the
     /// log has `reached` their position. Messages from a reply period before `oldest_kept_period` are
-    /// dropped, because their records may no longer be in the log. Returns whether other messages are still
-    /// waiting.
+    /// dropped if they depend on a record, because that record may no longer be in the log. Returns whether
+    /// other messages are still waiting.
     pub fn forward(
         &mut self,
         reached: ReplyPoint,

@@ -161,8 +161,8 @@ impl SharedConfig {
         self.file.as_deref()
     }
 
-    /// Returns one message for each configured directive that holdfast accepts but ignores. These messages
-    /// are logged at startup.
+    /// Returns one message for each configured directive that holdfast accepts but ignores, and for each
+    /// value that holdfast replaces with another value. These messages are logged at startup.
     pub fn not_needed(&self) -> &[String] {
         &self.not_needed
     }

@@ -94,7 +94,7 @@ enum Transition {
     NextTerm,
     /// The master stops accepting writes, because its cluster is superseded or becomes a standby.
     Closing,
-    /// Only the stored description of the role changes. Clients are not affected.
+    /// Any other change, for example the start of a switch. Only the stored role needs to be updated.
     Other,
 }
 
