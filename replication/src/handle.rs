@@ -373,7 +373,7 @@ impl Handle {
         }
     }
 
-    /// Waits until every node uses version `version` of the ACL users, or a newer version.
+    /// Waits until no node uses a version of the ACL users that is older than `version`.
     pub async fn await_users(&self, version: u64) -> Result<(), String> {
         self.ask(AdminRequest::AwaitUsers { version }).await
     }

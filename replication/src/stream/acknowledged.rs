@@ -69,7 +69,7 @@ impl Acknowledged {
         platform::spawn_blocking(move || {
             let written = files::open_read_write(&path).and_then(|it| it.write_all_at(&bytes, 0));
             if let (Err(error), false) = (&written, saved.1) {
-                tracing::warn!(%error, path = %path.display(), "cannot read the file that records \
+                tracing::warn!(%error, path = %path.display(), "cannot write the file that records \
                     acknowledged writes: after a restart this node may not notice that its master's log \
                     lacks acknowledged writes (a fork)");
             }

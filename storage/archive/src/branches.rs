@@ -16,7 +16,8 @@ impl Timeline {
         Tip { number: self.id.number, lsn: lsn.max(self.end().0), turn, last_ms }
     }
 
-    /// Whether this timeline continues `other` from the position at which `other` currently ends.
+    /// Whether this timeline has recorded `other` as its predecessor, and `other` has neither grown nor been
+    /// claimed by a new writer since.
     pub fn succeeds(&self, other: &Self) -> bool {
         let now = other.tip();
         let is_as_noted =

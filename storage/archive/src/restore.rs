@@ -416,7 +416,7 @@ pub struct Rehearsal {
 
 impl Rehearsal {
     /// Prepares a trial restore. Returns `None` if the timeline has only one index, or if objects between its
-    /// last two indexes are missing.
+    /// last two indexes are missing or damaged.
     ///
     /// # Errors
     /// When the storage does not answer, or the newest index is damaged.

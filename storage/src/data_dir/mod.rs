@@ -65,7 +65,7 @@ const FORK_TEXT: &str = "\
 The history of this node's cluster has forked.
 The cluster has continued without a part of the history that this node knew.
 Some acknowledged writes may now exist only in the directories wal/quarantine and quarantine.
-Nothing is removed from these directories while this file exists.
+Those writes are not removed automatically while this file exists.
 `holdfast wal dump` shows those writes, and `holdfast restore --quarantine` brings them back.
 Afterwards, delete this file to end the alert.
 ";

@@ -28,7 +28,8 @@ pub(crate) fn keep_within(folder: &Path, prefix: &str, bytes_max: u64) -> io::Re
             tracing::warn!(
                 path = %path.display(),
                 bytes_max,
-                "removing the oldest quarantined logs, because the quarantine is larger than wal-retain-size"
+                "removing the oldest quarantined data, because they exceed their size limit (for \
+                 wal/quarantine, the limit is wal-retain-size)"
             );
             files::remove_directory(&path)?;
         }

@@ -86,7 +86,10 @@ pub enum AppendError {
     },
     /// The bytes from the master end in the middle of a group (the records of one command, transaction or
     /// script). A group is accepted only as a whole.
-    #[error("the received records end at LSN {end}, inside a group (the records of one command)")]
+    #[error(
+        "the received records end at LSN {end}, inside a group (the records of one command, \
+         transaction or script)"
+    )]
     OpenGroup {
         /// LSN at which the bytes end.
         end: Lsn,

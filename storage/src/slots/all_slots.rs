@@ -376,7 +376,7 @@ impl Slots {
         self.count_undecided(before, migration_phase);
     }
 
-    /// Returns the slots among `ids` that have records in the log. This waits for commands that have locked
+    /// Returns the slots among `ids` that have ever had a record. This waits for commands that have locked
     /// the slots, so call it on a thread that may block.
     pub fn with_records(&self, ids: impl IntoIterator<Item = SlotId>) -> Vec<SlotId> {
         let has_records = |id: &SlotId| self.with(*id, |slot| slot.sequence() != SlotSequence::ZERO);

@@ -32,7 +32,7 @@ pub enum ReplayError {
         /// Which mutation, and the decoder's message.
         source: DecodeError,
     },
-    /// A record that was stored in a temporary file cannot be read back.
+    /// A record cannot be read back from the log or from a temporary file.
     #[error("the record at LSN {lsn} cannot be read back from the disk: {why}")]
     Unreadable {
         /// Where the record begins.

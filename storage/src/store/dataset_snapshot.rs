@@ -34,8 +34,8 @@ pub enum DatasetSnapshotError {
     /// A part of a value cannot be read. That is a bug.
     #[error(transparent)]
     Value(#[from] ValueFault),
-    /// The temporary file cannot be written.
-    #[error("cannot write a temporary file in the node's directory: {0}")]
+    /// The temporary file cannot be written or read.
+    #[error("cannot write or read a temporary file in the node's directory: {0}")]
     File(#[from] io::Error),
 }
 

@@ -57,7 +57,7 @@ impl Driver {
             match member.store.use_outdated() {
                 Ok(false) => {}
                 Ok(true) => tracing::info!(
-                    "using this directory's data, although the node has since run on another directory: the \
+                    "using this directory's data, although it is older than the node's last start: the \
                      later starts of this node acknowledged no writes, so this directory contains all of \
                      the node's writes"
                 ),
@@ -127,8 +127,8 @@ impl Driver {
                     "this directory is older than its node's last start, so it may lack acknowledged writes. This node cannot become master until it has copied everything from another member of its shard. If no other member has the data, holdfast status names the command that accepts the loss"
                 );
                 if let Err(error) = self.follow_later_start(recorded).await {
-                    tracing::error!(%error, "could not mark this node's data directory as outdated (the \
-                        node has since run on a newer directory); retrying automatically");
+                    tracing::error!(%error, "could not mark this node's data directory as outdated (it is \
+                        older than the node's last start); retrying automatically");
                 }
             }
         }

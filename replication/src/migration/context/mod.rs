@@ -308,7 +308,7 @@ impl MigrationContext {
                     Ok(Err(error)) => {
                         tracing::debug!(%error, "the keys of slots that have moved could not be dropped yet; this will be retried")
                     }
-                    Err(error) => tracing::error!(%error, "the task that cleans up after interrupted slot \
+                    Err(error) => tracing::error!(%error, "the task that cleans up after slot \
                         migrations failed"),
                 }
             }

@@ -80,7 +80,7 @@ pub struct Progress {
 pub(super) struct MasterState {
     pub(super) id: TimelineId,
     /// This state is valid only while the log has this history version, which changes when the log is
-    /// truncated or replaced, or when the node stops being master.
+    /// truncated or replaced, or when the node stops being master without a planned handover.
     pub(super) history_version: u64,
     pub(super) archived: Lsn,
     /// If a large group of records begins at `archived` and is uploaded in several chunks, the LSN up to

@@ -520,8 +520,8 @@ fn tally_of(rows: &SlotSnapshotRows) -> SlotSnapshotTally {
     SlotSnapshotTally { slots: u16::try_from(rows.rows.len()).unwrap_or(u16::MAX), file_sum }
 }
 
-/// Describes which slot snapshots these rows lack, compared with the tally (the summary of the snapshots) in
-/// the directory's header. Returns `None` if the rows lack nothing.
+/// Describes how these rows fall short of the tally (the summary of the slot snapshots) in the directory's
+/// header. Returns `None` if the rows lack nothing.
 fn shortfall(dir: &DataDir, rows: &SlotSnapshotRows) -> Option<String> {
     let found = tally_of(rows);
     let noted = dir.identity().snapshots;
