@@ -159,7 +159,8 @@ impl Endpoints {
                     // the only copy of the data.
                     && node.store.log().health() != LogHealth::Deleted =>
             {
-                let said = "not ready, but most nodes do not run: they may be replaced";
+                let said = "this node is not ready, but most nodes do not run: they may be replaced, so the \
+                 rolling update can continue";
                 let make = async move {
                     Some(if stopped_majority::is_stopped(&node).await { said } else { "" }.to_owned())
                 };
@@ -180,11 +181,14 @@ impl Endpoints {
                 });
                 (has_no_slots || node.store.slots().refuses_writes())
                     .then_some(
-                        "takes no writes: a standby, fenced, the target of an import, or without slots",
+                        "this node takes no writes: it is a standby, is fenced, is the target of an import, \
+                         or has no slots",
                     )
                     .or_else(|| {
                         let refuses = !node.is_replica() && node.may_append(&node.config.snapshot()).is_err();
-                        refuses.then_some("takes no writes: its disk is full, or it has too few replicas")
+                        refuses.then_some(
+                            "this node takes no writes: its disk is full, or it has too few replicas",
+                        )
                     })
             })),
             ("/metrics", node) => {
@@ -220,15 +224,18 @@ impl Endpoints {
 /// start has completed.
 fn why_of_no_use(node: &Node) -> Option<&'static str> {
     if matches!(node.store.log().health(), LogHealth::Deleted | LogHealth::Poisoned(_)) {
-        return Some("its disk has failed, or its files were deleted");
+        return Some("this node's disk has failed, or its files were deleted");
     }
     if node.relatives.superseded_by().is_some() {
-        return Some("its cluster was recovered elsewhere");
+        return Some(
+            "this node is obsolete: its cluster was recovered elsewhere with holdfast cluster recover",
+        );
     }
     if node.cluster.is_none() && node.is_replica() {
         return Some("this node runs read-only on a cluster member's directory");
     }
-    (node.cluster.as_ref()?.view().stats.slots_assigned == 0).then_some("in no cluster that has slots")
+    (node.cluster.as_ref()?.view().stats.slots_assigned == 0)
+        .then_some("this node is in no cluster that has slots assigned")
 }
 
 #[cfg(test)]

@@ -88,7 +88,7 @@ pub async fn accept_on_all(
         let accept = accept(node.clone(), listener, tls.clone(), workers.clone());
         platform::spawn_in(&mut accepting, async move {
             if let Err(error) = accept.await {
-                tracing::error!(%error, address, "no more connections are accepted here");
+                tracing::error!(%error, address, "no more connections are accepted on this address");
             }
         });
     }
@@ -183,7 +183,7 @@ async fn accept_as(
                     Ok(false) => return Ok(()),
                     // Other connections are not affected.
                     Err(error) => {
-                        tracing::warn!(%error, "an accepted connection could not be given to a worker")
+                        tracing::warn!(%error, "an accepted connection could not be given to a worker thread")
                     }
                 }
             }

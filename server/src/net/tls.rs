@@ -176,8 +176,8 @@ impl Settings {
         {
             if value.is_empty() {
                 return Err(match config.tls_port {
-                    0 => format!("tls-replication or tls-cluster is set and {name} is not"),
-                    _ => format!("tls-port is set and {name} is not"),
+                    0 => format!("tls-replication or tls-cluster is set and {name} is not: set {name}, too"),
+                    _ => format!("tls-port is set and {name} is not: set {name}, too"),
                 });
             }
         }
@@ -258,7 +258,8 @@ impl Settings {
         if let Err(error) = setup.check(&chain, now()) {
             tracing::warn!(
                 %error,
-                "nodes with this node's tls-ca-cert-file refuse its tls-cert-file: tls-cert-file must be a server certificate issued by an authority in tls-ca-cert-file"
+                "other nodes that use the same tls-ca-cert-file will refuse this node's certificate: \
+                 tls-cert-file must be a server certificate issued by an authority in tls-ca-cert-file"
             );
         }
         Ok(Arc::new(setup))

@@ -44,9 +44,10 @@ fn present_wait(node: &Node, cluster: &Handle, view: &View) -> Option<Wait> {
     if config.cluster_auto_join && view.stats.slots_assigned == 0 {
         return Some(Wait::Other(match me.and_then(|me| me.liveness.obstacle) {
             Some(Obstacle::NoAnswer) | None => {
-                "empty, and waiting for a cluster: start the other members, or form a new one with holdfast cluster create"
+                "this node is empty, and waiting for a cluster: start the other members, or form a new one \
+                 with holdfast cluster create"
             }
-            Some(_) => "empty, and not admitted to the cluster yet: holdfast status says why",
+            Some(_) => "this node is empty, and not admitted to the cluster yet: holdfast status says why",
         }));
     }
     let link = cluster.master_link().filter(|link| link.state.is_up());
@@ -68,7 +69,9 @@ fn present_wait(node: &Node, cluster: &Handle, view: &View) -> Option<Wait> {
         },
     };
     why_not_in_role(view, state).or_else(|| {
-        is_replacing(view).then_some(Wait::Other("waiting until the member that it replaces is removed"))
+        is_replacing(view).then_some(Wait::Other(
+            "this node is waiting until the member that it replaces is removed from the cluster",
+        ))
     })
 }
 
@@ -99,7 +102,10 @@ fn why_not_in_role(view: &View, state: RoleState) -> Option<Wait> {
         Some(DownReason::CatchingUp) => return other("catching up with the metadata group"),
         Some(DownReason::NoLease) => return for_role("waiting for the voters to let this node serve"),
         Some(DownReason::Copy) => {
-            return other("this is a copy of a running node's directory, and serves nothing");
+            return other(
+                "this node runs on a copy of a running node's directory, and therefore does not serve \
+                 clients",
+            );
         }
         Some(DownReason::SlotUnassigned | DownReason::SlotFailed) | None => {}
     }
@@ -107,20 +113,22 @@ fn why_not_in_role(view: &View, state: RoleState) -> Option<Wait> {
     if state.is_damaged {
         return other(match me.replica_of {
             None => {
-                "its slot snapshots are damaged or outdated: waiting for an in-sync member to become master"
+                "this node's slot snapshots are damaged or outdated: waiting for an in-sync member to \
+                 become master"
             }
             Some(_) => {
-                "its slot snapshots are damaged or outdated: waiting to copy everything from its master"
+                "this node's slot snapshots are damaged or outdated: waiting to copy everything from its \
+                 master"
             }
         });
     }
     let is_idle = me.slots.is_empty() && view.stats.slots_assigned > 0 && !me.record.address.is_witness();
     match me.replica_of {
         None if is_idle && me.record.address.replica_set.is_some() => {
-            other("empty, and not a replica yet: add this node with holdfast cluster add")
+            other("this node is empty, and not a replica yet: add this node with holdfast cluster add")
         }
         None if !state.is_open => {
-            for_role("a master that waits until its role is confirmed: start its replicas")
+            for_role("this node is a master that waits until its role is confirmed: start its replicas")
         }
         None => None,
         Some(master) => {
@@ -129,8 +137,10 @@ fn why_not_in_role(view: &View, state: RoleState) -> Option<Wait> {
             match (is_well, state.has_data && state.is_in_sync) {
                 (true, true) if !state.link_is_up => Some(Wait::Link(NO_LINK)),
                 (true, false) if !state.link_is_up => for_role(NO_LINK),
-                (true, false) => for_role("a replica that catches up"),
-                (false, false) => other("a replica that is not in sync, and whose master does not answer"),
+                (true, false) => for_role("a replica that catches up with its master"),
+                (false, false) => {
+                    other("this node is a replica that is not in sync, and whose master does not answer")
+                }
                 (_, true) => None,
             }
         }

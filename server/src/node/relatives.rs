@@ -183,7 +183,8 @@ pub async fn watch(node: Arc<Node>) {
             && cluster.propose(Change::SetSuccessor { from: Some(from), to: None }).await.is_ok()
         {
             tracing::warn!(
-                "this cluster accepts writes again: only a copy of a member was recovered, and the member is back"
+                "this cluster accepts writes again: holdfast cluster recover was run only on a copy of a \
+                 member's directory, and the original member is back"
             );
         }
         let all = addresses(cluster, platform::monotonic_ms() - began_ms, &known);

@@ -65,7 +65,7 @@ impl Node {
         let root = store.directory().root().to_owned();
         platform::spawn_blocking(move || match saved_role::save(&root, &role) {
             Ok(()) => *saved = Some(role),
-            Err(error) => tracing::warn!(%error, "standby-role cannot be written; retrying"),
+            Err(error) => tracing::warn!(%error, "the file standby-role cannot be written; retrying"),
         });
     }
 

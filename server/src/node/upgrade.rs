@@ -56,7 +56,7 @@ async fn check_members(cluster: &Handle, level: FormatLevel) -> Result<(), Strin
         match stats.as_ref().and_then(|stats| stats.get(UNREADY_STANDBY_FIELD)) {
             Some(standby) if standby.is_empty() => {}
             Some(standby) => return Err(standby_is_not_ready(standby, &address)),
-            None => return Err(silent("it is starting, or hangs".to_owned())),
+            None => return Err(silent("the node is starting, or hangs".to_owned())),
         }
     }
     Ok(())
@@ -100,7 +100,8 @@ async fn use_level(node: &Node, level: FormatLevel) -> Result<(), String> {
     let done =
         platform::spawn_blocking(move || store.use_format_level(level).map_err(|error| error.to_string()));
     done.await.map_err(|error| error.to_string())??;
-    tracing::info!(%level, "switched this node to another format level");
+    tracing::info!(%level, "switched this node to another format level, which determines the data formats \
+     that it writes");
     Ok(())
 }
 
@@ -140,7 +141,8 @@ pub async fn follow(node: Arc<Node>) {
             if let Err(why) = raised.await {
                 tracing::warn!(
                     why,
-                    "this new cluster has older formats until you run `holdfast upgrade finish`"
+                    "this new cluster keeps writing older data formats until you run `holdfast upgrade \
+                     finish`"
                 );
             }
         }

@@ -223,7 +223,8 @@ pub async fn keep_passwords(node: Arc<Node>) {
     const AGAIN_MS: u64 = 5000;
     if node.users.file_passwords().are_retired {
         tracing::warn!(
-            "a password in this node's files is retired, and does not work: see docs/operations/secret.md"
+            "a password in this node's files is retired, and does not work, because it was replaced or \
+             removed: see docs/operations/secret.md"
         );
     }
     let mut has_failed = false;
@@ -294,7 +295,7 @@ impl FollowedUsers {
         {
             return;
         } else {
-            tracing::info!("this node's users are stored in its new cluster");
+            tracing::info!("this node's users are stored in its new cluster, and now apply on all nodes");
         }
         self.without_users = Some(registry.cluster);
     }

@@ -43,7 +43,10 @@ pub fn load(users: &Users, store: &Store) -> Result<Option<Arc<Entries>>, String
             users.follow_registry(&registry);
             return Ok(Some(registry.settings));
         }
-        Ok(_) => "this directory has no registry yet".to_owned(),
+        Ok(_) => {
+            "this directory has no registry yet (the cluster's shared state, with its users and settings)"
+                .to_owned()
+        }
         Err(error) => error,
     };
     if !is_of_a_member {
@@ -129,6 +132,9 @@ async fn finish_detaching(node: &Node) -> Result<(), String> {
         synced.await.map_err(io::Error::other).flatten().map_err(|error| error.to_string())
     };
     stored.await.inspect(|()| node.shared_settings.lock().is_attached = false).map_err(|why| {
-        format!("the directory is detached, but its users and settings are not stored: {why}. Fix the cause, and try again")
+        format!(
+            "the directory is detached from its cluster, but its users and settings are not stored: \
+             {why}. Fix the cause, and try again"
+        )
     })
 }

@@ -225,7 +225,11 @@ fn create(
             match named.is_empty() {
                 // This error takes priority over "key exists", so that the caller does not delete the key to
                 // make room for a set that it cannot get.
-                false => return Err(CommandError::Text("BUSYKEY The set has another name.".into())),
+                false => {
+                    return Err(CommandError::Text(
+                        "BUSYKEY The set has another name. Another key already refers to it.".into(),
+                    ));
+                }
                 // The old parts are being deleted. The requesting node retries until that is done.
                 true if is_free => return Err(CommandError::TryAgain),
                 true => {}

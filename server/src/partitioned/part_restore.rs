@@ -170,7 +170,10 @@ pub fn fill(
         [name, _] if is(name, "OPEN") && is_open => {}
         [name, expected] if is(name, "OPEN") => {
             if at_least(expected, 0, MUST_BE_POSITIVE)? != members as u64 {
-                return refused(format!("ERR the part has {members} members now: import the part again"));
+                return refused(format!(
+                    "ERR the part has {members} members now, which is not the expected number: import the \
+                     part again"
+                ));
             }
             data.mutate(&Mutation::SetInteger { key: open_key.into(), value: new_opening(rng) })?;
         }

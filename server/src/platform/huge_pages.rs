@@ -28,7 +28,7 @@ pub fn forbid_while_small() -> io::Result<()> {
             threads::sleep(Duration::from_secs(1));
         }
         if let Err(error) = platform::allow_huge_pages(true) {
-            tracing::info!(%error, "huge pages cannot be allowed again");
+            tracing::info!(%error, "could not turn transparent huge pages back on for this process");
         }
     };
     threads::spawn("huge-pages", watch).map(drop)

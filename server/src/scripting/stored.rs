@@ -112,7 +112,8 @@ pub fn load(
             tracing::warn!(
                 count,
                 bytes,
-                "no more scripts are stored: additional scripts will be lost in a restart or an election. Run SCRIPT FLUSH to make room"
+                "no more scripts are stored, because the limit is reached: additional scripts will be lost \
+                 in a restart or an election. Run SCRIPT FLUSH to make room"
             );
         }
     }

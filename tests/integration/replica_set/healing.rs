@@ -138,7 +138,7 @@ fn a_replica_whose_log_may_have_lost_its_end_is_not_ready_without_its_master() {
     holdfast_test_support::files::copy(&old, &directory);
     let systemd = Supervisor::of(&mut set.nodes[1]);
     set.restart(1);
-    let status = "STATUS=a replica that is not in sync, and whose master does not answer";
+    let status = "STATUS=this node is a replica that is not in sync, and whose master does not answer";
     assert!(systemd.is_notified(status, TIMEOUT), "{}", set.logs());
     set.restart(0);
     assert!(systemd.is_notified("READY=1", TIMEOUT), "{}", set.logs());
@@ -151,7 +151,7 @@ fn a_member_that_is_added_by_hand_is_ready_only_as_a_replica() {
     let systemd = Supervisor::of(&mut set.nodes[3]);
     set.restart(3);
     assert_eq!(set.nodes[3].say(&format!("CLUSTER MEET 127.0.0.1 {}", set.ports()[0])), "OK");
-    let status = "STATUS=empty, and not a replica yet: add this node with holdfast cluster add";
+    let status = "STATUS=this node is empty, and not a replica yet: add this node with holdfast cluster add";
     assert!(systemd.is_notified(status, TIMEOUT), "{}", set.logs());
     tool(&format!("cluster add {} --node {}", set.addresses()[3], set.addresses()[0])).unwrap();
     assert!(systemd.is_notified("READY=1", TIMEOUT), "{}", set.logs());

@@ -78,7 +78,7 @@ impl<'a> ReplyWriter<'a> {
         if !may_double(length, available_memory_bytes()) {
             tracing::warn!(
                 bytes = length,
-                "the machine has no memory for a long reply; its client is disconnected"
+                "disconnecting a client, because the machine has no memory for a long reply to that client"
             );
             self.bytes_max = length;
             return false;

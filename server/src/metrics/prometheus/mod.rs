@@ -76,14 +76,19 @@ pub fn text(source: Source<'_>, is_ready: bool) -> Option<String> {
 fn states(all: &mut Families, node: &Node, fields: &Fields) {
     let text = |name: &str| fields.get(name).map_or("", String::as_str);
     let labels = ["redis_version", "redis_mode", "role", "maxmemory_policy", "tcp_port", "run_id"];
-    all.gauge("redis_instance_info", "What the node is").set(&labels.map(|name| (name, text(name))), true);
+    all.gauge("redis_instance_info", "Always 1; the labels give the node's version, mode and role")
+        .set(&labels.map(|name| (name, text(name))), true);
     all.gauge("redis_start_time_seconds", "When the node started")
         .set(&[], node.process.started_at_ms / 1000);
     let health = node.store.log().health();
     let states =
         [LogHealth::Good, LogHealth::NoSpace, LogHealth::Deleted, LogHealth::Poisoned(String::new())]
             .map(|state| state.name());
-    all.gauge("holdfast_log_health", "Whether the log takes writes").one_of("state", &states, health.name());
+    all.gauge("holdfast_log_health", "Whether the write-ahead log accepts writes").one_of(
+        "state",
+        &states,
+        health.name(),
+    );
     let stats = state::stats(fields);
     all.gauge(
         "holdfast_memory_evicts",
@@ -91,21 +96,31 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
     )
     .set(&[], stats.evicts_keys);
     if let Some(end) = stats.certificate_ends_at {
-        all.gauge("holdfast_tls_certificate_end_timestamp_seconds", "When the certificate ends")
-            .set(&[], end);
+        all.gauge(
+            "holdfast_tls_certificate_end_timestamp_seconds",
+            "When the node's TLS certificate expires",
+        )
+        .set(&[], end);
     }
     standby(all, &stats.standby);
     let archive = stats.archive;
     if !archive.url.is_empty() {
-        all.gauge("holdfast_archive_state", "Whether the present point in time can be restored").one_of(
+        all.gauge(
+            "holdfast_archive_state",
+            "State of the archive; ok means that it can restore the current data",
+        )
+        .one_of(
             "state",
             &["ok", "starting", "behind", "gap", "damaged", "forked", "unshared"],
             &archive.state,
         );
         all.gauge("holdfast_archive_behind_seconds", "Age of the oldest write that the archive may lack")
             .set(&[], archive.behind_s);
-        all.gauge("holdfast_archive_backlog_bytes", "Log that is kept for the archive")
-            .set(&[], archive.backlog_bytes);
+        all.gauge(
+            "holdfast_archive_backlog_bytes",
+            "Bytes of log that the node keeps until they are archived",
+        )
+        .set(&[], archive.backlog_bytes);
         all.gauge(
             "holdfast_archive_backlog_max_bytes",
             "Maximum size of the log kept for the archive; above it the archive gets a gap",
@@ -142,7 +157,7 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
 fn standby(all: &mut Families, own: &report::Standby) {
     if !own.role.is_empty() {
         let is_copying = own.role == "standby" && own.behind_ms.is_none();
-        all.gauge("holdfast_standby_role", "Why the node takes no writes").one_of(
+        all.gauge("holdfast_standby_role", "The node's standby role, which is why it rejects writes").one_of(
             "role",
             &["copying", "standby", "switching", "fenced"],
             if is_copying { "copying" } else { &own.role },
@@ -151,7 +166,7 @@ fn standby(all: &mut Families, own: &report::Standby) {
     if !own.unfenced_source.is_empty() {
         all.gauge(
             "holdfast_standby_source_unfenced",
-            "Whether this cluster was promoted and its old source may take writes",
+            "Whether this standby was promoted while the former primary cluster may still accept writes",
         )
         .set(&[], true);
     }
@@ -164,13 +179,16 @@ fn standby(all: &mut Families, own: &report::Standby) {
             .set(&[], behind_ms as f64 / 1000.0);
         all.gauge(
             "holdfast_standby_behind_bytes",
-            "Log that this standby lacked when it last heard from its source",
+            "Bytes of log that this standby lacked when it last heard from its source cluster",
         )
         .set(&[], own.behind_bytes);
     }
     if !own.slowest.is_empty() {
-        all.gauge("holdfast_standby_backlog_bytes", "Log that a standby of this node still needs")
-            .set(&[], own.backlog_bytes);
+        all.gauge(
+            "holdfast_standby_backlog_bytes",
+            "Bytes of this node's log that a standby cluster still needs",
+        )
+        .set(&[], own.backlog_bytes);
         all.gauge(
             "holdfast_standby_backlog_max_bytes",
             "Maximum size of the log kept for a standby; above it the standby needs a new copy",
@@ -188,7 +206,8 @@ fn commands(all: &mut Families, node: &Node) {
         }
         let nanoseconds = stats.nanoseconds.get() as f64;
         all.counter("redis_commands", "Calls of a command").set(&command, stats.calls());
-        all.counter("redis_commands_duration_seconds", "Time that they ran").set(&command, nanoseconds / 1e9);
+        all.counter("redis_commands_duration_seconds", "Total time spent running a command")
+            .set(&command, nanoseconds / 1e9);
         all.counter("redis_commands_failed_calls", "Calls that ended with an error")
             .set(&command, stats.failed.get());
         all.counter("redis_commands_rejected_calls", "Calls that were refused")
@@ -199,8 +218,10 @@ fn commands(all: &mut Families, node: &Node) {
     }
     let waits = &node.stats.commit_waits;
     let steps = waits.steps().map(|(took, count)| (took.microseconds() as f64 / 1e6, count)).collect();
-    let family = all
-        .histogram("holdfast_commit_wait_seconds", "Waits for replicas or the disk before a reply was sent");
+    let family = all.histogram(
+        "holdfast_commit_wait_seconds",
+        "How long replies waited for replicas or the disk before they were sent",
+    );
     family.set_steps(&[], waits.nanoseconds.get() as f64 / 1e9, steps);
     let (known, others): (Vec<_>, Vec<_>) = node
         .stats
@@ -257,9 +278,9 @@ fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
     all.gauge("redis_cluster_state", "Whether this node says cluster_state:ok")
         .set(&[], view.cluster_is_up());
     // With `cluster-require-full-coverage no`, an empty node that is alone also reports the state `ok`.
-    all.gauge("holdfast_serves", "Whether this node serves, in a cluster that has slots")
+    all.gauge("holdfast_serves", "Whether this node serves clients and its cluster has slots assigned")
         .set(&[], view.routes.why_not_serving().is_none() && view.stats.slots_assigned > 0);
-    all.gauge("holdfast_cluster_down", "Why this node serves nothing").one_of(
+    all.gauge("holdfast_cluster_down", "Why this node does not serve clients").one_of(
         "reason",
         &reasons,
         view.routes.why_not_serving().map_or("", DownReason::name),
@@ -271,7 +292,7 @@ fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
     .set(&[], safety::machines_that_may_fail(&nodes, &shards) as u64);
     all.gauge(
         "holdfast_fewest_copies",
-        "Live copies with all acknowledged writes, in the shard that has the fewest",
+        "Live nodes that hold all acknowledged writes, in the shard that has the fewest such nodes",
     )
     .set(&[], shards.iter().map(|shard| shard.copies as u64).min().unwrap_or(0));
     all.gauge("holdfast_cluster_silent_nodes", "Members that do not answer this node")
@@ -287,7 +308,7 @@ fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
     let first = owner.and_then(|owner| owner.slots.first()).map(ToString::to_string);
     if let Some(own) = shards.iter().find(|shard| shard.slots.first() == first.as_ref()) {
         let shard = [("shard", &*short(me.record.shard))];
-        all.gauge("holdfast_shard_copies", "Live copies with all acknowledged writes")
+        all.gauge("holdfast_shard_copies", "Live nodes of this shard that hold all acknowledged writes")
             .set(&shard, own.copies as u64);
         all.gauge("holdfast_shard_machines", "Machines that hold the shard's live copies")
             .set(&shard, own.machines.len() as u64);
@@ -306,20 +327,21 @@ fn place(all: &mut Families, view: &View, write_ack: WriteAck) {
     let id = short(me.record.id);
     let address = me.record.address.shown();
     let shard = short(me.record.shard);
-    all.gauge("holdfast_node_info", "Where the node is in its cluster")
+    all.gauge("holdfast_node_info", "Always 1; the labels give the node's id, address, machine and shard")
         .set(&[("id", &id), ("address", &address), ("machine", &me.record.zone.0), ("shard", &shard)], true);
     all.gauge("holdfast_master", "Whether the node is the master of slots")
         .set(&[("shard", &shard)], !me.slots.is_empty());
     if let Some(member) = &me.record.address.replica_set {
         all.gauge("holdfast_replica_set_info", "The replica set of which the node is a member")
             .set(&[("name", &member.name)], true);
-        all.gauge("holdfast_witness", "Whether the node only votes").set(&[], member.is_witness);
+        all.gauge("holdfast_witness", "Whether the node is a witness, which votes but holds no data")
+            .set(&[], member.is_witness);
     }
     all.gauge("holdfast_write_ack_local", "Whether writes are answered before a replica has them")
         .set(&[], write_ack == WriteAck::Local);
     all.gauge(
         "holdfast_last_unclean_failover_epoch",
-        "Grows when a node outside the in-sync set is made master",
+        "Epoch of the last failover to a node that was not in sync, and so may have lacked writes",
     )
     .set(&[("shard", &shard)], shard_config.unclean_epoch.0);
 }
@@ -341,7 +363,7 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
     let slow = cluster.slow_writes();
     let ratios = all.gauge(
         "holdfast_slow_writes_ratio",
-        "Share of the last 20 s in which writes waited, if that is a problem",
+        "Share of the last 20 s in which writes waited for this cause; 0 unless writes count as slow",
     );
     // Every replica has the same name as a culprit, so any node id will do.
     let culprits = [
@@ -366,10 +388,10 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
         let follows = write_ack == WriteAck::Local && replica.link == LinkState::Streaming;
         all.gauge(
             "holdfast_replica_in_sync",
-            "Whether a replica may take over; with write-ack local, whether it follows",
+            "Whether a replica may become master; with write-ack local, whether it is receiving the log",
         )
         .set(&labels, replica.in_sync && write_ack != WriteAck::Local || follows);
-        all.gauge("holdfast_replica_owes_bytes", "Log that the replica has not acknowledged yet")
+        all.gauge("holdfast_replica_owes_bytes", "Bytes of log that the replica has not acknowledged yet")
             .set(&labels, replica.owes_bytes);
         all.gauge(
             "holdfast_replica_owes_seconds",
@@ -382,7 +404,7 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
             let ms = replica.absent.map_or(0, |(_, since)| platform::wall_clock_ms().saturating_sub(since));
             all.gauge(
                 "holdfast_replica_absent_seconds",
-                "Length of a replica's absence from the in-sync set",
+                "How long a replica has been out of sync, so that writes do not wait for it",
             )
             .set(&labels, ms as f64 / 1e3);
         }

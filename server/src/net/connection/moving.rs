@@ -151,7 +151,10 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
         log_in(node, session, login)?;
     }
     if u16::from(moved.database) >= node.databases.count {
-        return Err("this member has fewer databases");
+        return Err(
+            "this member has fewer databases than the previous master, and lacks the one that the client \
+             has selected",
+        );
     }
     session.select(DatabaseId(moved.database));
     session.set_protocol(if moved.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
@@ -185,7 +188,7 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
     node.service.arrivals.latest_ms.store(crate::platform::monotonic_ms(), Relaxed);
     let is_late = info.is_awaited() && !node.service.arrivals.count_subscriber(Epoch(moved.epoch));
     if is_late && info.is_subscriber() && !sabotage::is_on(Switch::ArrivalsNotAwaited) {
-        return Err("the subscriber may have missed a message");
+        return Err("the subscriber may have missed a message during the change of master");
     }
     // The table of keys that a client has read is not moved to the next master.
     if let Some(tracker) =
@@ -204,7 +207,7 @@ fn log_in(node: &Node, session: &mut Session, login: &MovedLogin) -> Result<(), 
     let user = table
         .get(login.user.as_bytes())
         .filter(|user| is_same(user))
-        .ok_or("the client's user has changed")?;
+        .ok_or("the client's user has changed: it was deleted or disabled, or has other passwords")?;
     let proof = match &login.passwords {
         None => Proof::Password("".into()),
         Some(hashes) => {

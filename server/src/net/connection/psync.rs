@@ -60,7 +60,11 @@ impl Connection {
             reply_period,
         };
         if !node.psync_replicas.set(client, &psync.psync_replica) {
-            return psync.refuse(&format!("this node has {PSYNC_REPLICAS_MAX} psync replicas already")).await;
+            return psync
+                .refuse(&format!(
+                    "this node has {PSYNC_REPLICAS_MAX} psync replicas already, which is the maximum"
+                ))
+                .await;
         }
         let fed = psync.run().await;
         node.psync_replicas.remove(client);

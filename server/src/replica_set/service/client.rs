@@ -190,7 +190,10 @@ async fn forward(
         () = killed_or_sent => return None,
     };
     let mut carried: Carried = body::decode(&returned)
-        .inspect_err(|error| tracing::warn!(%error, "a session that a master has returned cannot be read"))
+        .inspect_err(|error| {
+            tracing::warn!(%error, "disconnecting a client: the session that the old master returned for it \
+             cannot be read")
+        })
         .ok()?;
     carried.unread.extend_from_slice(&requests.unsent);
     carried.unread.append(&mut requests.ahead);

@@ -138,7 +138,7 @@ impl Watch {
                 return ServiceTarget::Closed("catching up with the other members");
             }
             (Some(SlotUnassigned), _) | (_, None) => {
-                return ServiceTarget::Closed("the replica set is not formed");
+                return ServiceTarget::Closed("the replica set is not formed yet");
             }
             (Some(NoLease | SlotFailed) | None, Some(shard)) => shard,
         };

@@ -28,7 +28,8 @@ pub(super) const MOVE_MS_MAX: u64 = 10_000;
 /// this fails, the successor begins after a timeout.
 pub(super) async fn brief(node: Arc<Node>, successor: NodeId, epoch: Epoch) {
     if let Err(why) = try_to_brief(&node, successor, epoch).await {
-        tracing::warn!(%successor, why, "the successor has not received the scripts: clients may get NOSCRIPT");
+        tracing::warn!(%successor, why, "the next master has not received the scripts: clients may get \
+         NOSCRIPT");
     }
 }
 
@@ -65,7 +66,8 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
         biased;
         () = successor_has_begun => {}
         recounted = recount(&mut connection.writer, epoch, departed, subscribers) => if let Err(why) = recounted {
-            tracing::info!(%successor, why, "the successor may wait for a subscriber that has disconnected");
+            tracing::info!(%successor, why, "the next master may wait needlessly for a subscriber that has \
+             disconnected");
         },
     }
     Ok(())
