@@ -250,7 +250,7 @@ fn camel(name: &str) -> String {
     name.split(['-', '_', '.']).map(capitalized).collect()
 }
 
-// `Debug` writes these as the Rust expressions of `command_table/spec.rs`.
+// The `Debug` output of these types is the Rust expression for the matching type in `command_table/spec.rs`.
 
 impl Debug for Begin {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {

@@ -29,9 +29,9 @@ pub struct NodeLine {
     pub id: String,
     /// The host at which clients reach the node.
     pub host: String,
-    /// Its `cluster-announce-hostname`, or empty.
+    /// The node's `cluster-announce-hostname`, or an empty string.
     pub hostname: String,
-    /// Its data port.
+    /// The port on which the node serves clients.
     pub port: u16,
     /// The port of the node's cluster bus.
     pub bus_port: u16,
@@ -39,9 +39,9 @@ pub struct NodeLine {
     pub flags: Vec<String>,
     /// The ID of the node's master, if the node is a replica.
     pub master: Option<String>,
-    /// Its shard's epoch.
+    /// The epoch of the node's shard.
     pub epoch: String,
-    /// Its slots as ranges.
+    /// The slots that the node serves, as ranges.
     pub slots: Vec<String>,
 }
 

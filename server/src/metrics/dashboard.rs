@@ -49,7 +49,8 @@ pub async fn state(node: Arc<Node>, own: Arc<Own>, others: Arc<Others>) -> Optio
     };
     let (mut answers, silent_ms) = others.ask(handle).await;
     let own = parse_fields(&own.text(&node).await);
-    // Read after the answers, which may have taken a while, so that the roles are as current as possible.
+    // Read the cluster view only after the other nodes have answered, which may have taken a while, so that
+    // the roles are as current as possible.
     let view = handle.view();
     answers.insert(view.routes.me, own.clone());
     let lines = parse_nodes(&show::nodes(&view, platform::wall_clock_ms(), &[]));
@@ -83,14 +84,15 @@ pub async fn state(node: Arc<Node>, own: Arc<Own>, others: Arc<Others>) -> Optio
     json(cluster, copies, view.routes.me.to_string(), events)
 }
 
-/// Whether a replica has heard from its master recently, and within the last `silent_ms`, during which the
-/// master has not answered this node. An idle master sends five heartbeats per node timeout.
+/// Whether a replica still receives messages from a master that has not answered this node for `silent_ms`.
+/// The replica's last message from the master must be recent, and less than `silent_ms` old. An idle master
+/// sends five heartbeats per node timeout.
 fn hears_its_master(replica: &Fields, silent_ms: u64, timeout_ms: u64) -> bool {
     let heard_s = replica.get("master_last_io_seconds_ago").and_then(|seconds| seconds.parse::<u64>().ok());
     heard_s.is_some_and(|seconds| (seconds + 1) * 1000 <= silent_ms && seconds * 1000 <= timeout_ms / 4)
 }
 
-/// How safe the cluster is, in sentences.
+/// Describes in sentences how many failures the cluster can survive.
 fn copies(cluster: &ClusterState) -> String {
     let Some(poorest) = cluster.shards.iter().min_by_key(|shard| shard.copies) else { return String::new() };
     let copies = match poorest.copies {

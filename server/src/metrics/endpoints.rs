@@ -73,7 +73,7 @@ impl Reused {
     }
 }
 
-/// The node, as `metrics-port` sees it.
+/// The state that is needed to answer HTTP requests on `metrics-port`.
 #[derive(Default)]
 pub struct Endpoints {
     /// Set once the node has loaded its data and opened its ports.
@@ -88,7 +88,7 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// The node has started.
+    /// Records that the node has started, so that the endpoints can report on it.
     pub fn begin(&self, node: Arc<Node>) {
         self.node.get_or_init(|| node);
     }
@@ -98,7 +98,7 @@ impl Endpoints {
         self.node.get().cloned()
     }
 
-    /// The node has begun to stop.
+    /// Records that the node has begun to stop.
     pub fn note_stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
@@ -143,7 +143,7 @@ impl Endpoints {
         self.node.get()?.cluster.as_ref()?.hangs().then_some("a thread of this node hangs")
     }
 
-    /// The answer to GET.
+    /// Returns the answer to an HTTP GET request for `path`.
     pub(super) async fn get(&self, path: &str) -> Reply {
         let check = |why: Option<&str>| match why {
             None => Reply::plain(StatusCode::OK, "ok"),

@@ -23,7 +23,7 @@ use crate::platform::{self, Bound, TcpStream};
 /// Maximum number of connections per listening address. Above this limit, the oldest connection of the host
 /// with the most connections is closed, so that idle connections cannot lock out a health check.
 const CONNECTIONS_MAX: usize = 64;
-/// The longest head of a request.
+/// Maximum size of an HTTP request's first line and headers, in bytes.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 /// A connection carries one request, and is closed after this time at the latest.
 const CONNECTION_MS_MAX: u64 = 15_000;

@@ -16,8 +16,8 @@ use crate::platform;
 /// configuration.
 const HANG_MS: u64 = 3000;
 
-/// Reads a node's stats. Some need the log's lock, and a write holds that lock while the disk hangs. So only
-/// one reading runs at a time, on a thread of its own. Callers wait at most [`HANG_MS`].
+/// Reads a node's stats. Some stats need the log's lock, and a write holds that lock while the disk hangs. So
+/// only one read of the stats runs at a time, on a thread of its own. Callers wait at most [`HANG_MS`].
 #[derive(Default)]
 pub struct Own {
     turn: Arc<Mutex<()>>,

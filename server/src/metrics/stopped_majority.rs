@@ -13,8 +13,9 @@ use crate::platform;
 /// How long a host may take to refuse a connection.
 const ANSWER_MS: u64 = 1000;
 
-/// Whether the node is a member without a majority, and at least half of its `cluster-seeds` refuse
-/// connections to their bus. Silence does not count: this node may be cut off from a majority that serves.
+/// Whether this node cannot reach a majority, and at least half of its `cluster-seeds` refuse connections to
+/// their bus port. A seed that does not answer at all does not count as stopped, because a network partition
+/// may separate this node from a majority that still serves clients.
 pub async fn is_stopped(node: &Node) -> bool {
     let is_leaderless = |cluster: &holdfast_replication::Handle| {
         let view = cluster.view();

@@ -54,7 +54,7 @@ pub fn bind(addresses: &[String], port: u16, backlog: i32, option: &str) -> Resu
     Ok(listeners)
 }
 
-/// Gives the connections of other nodes' servers to the workers in turn.
+/// Returns a function that distributes connections from other nodes to the workers in round-robin order.
 pub fn accept_nodes(workers: Arc<Workers>) -> impl Fn(BusConnection) + Send + Sync {
     let next = AtomicUsize::new(0);
     move |connection| {

@@ -40,7 +40,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// What the configuration says of this port.
+    /// The addresses and settings that the configuration gives for this kind of port.
     pub fn of(kind: Kind, config: &Config) -> Self {
         let port = match kind {
             Kind::Plain => config.port,
@@ -124,10 +124,11 @@ pub fn check_places(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the ports can be moved as CONFIG SET asks, and that the node would start like this.
+/// Checks that the ports can be changed as CONFIG SET requests, and that the node could also start with the
+/// new configuration.
 ///
 /// # Errors
-/// What stands against it.
+/// The reason why the change is not possible.
 pub fn check_change(old: &Config, new: &Config) -> Result<(), String> {
     if old.has_same_ports(new) {
         return Ok(());

@@ -66,7 +66,7 @@ struct Files {
 }
 
 impl Tls {
-    /// The TLS of this configuration.
+    /// Loads the TLS certificates and settings that this configuration names.
     ///
     /// # Errors
     /// The directive or file that cannot be used.
@@ -75,10 +75,10 @@ impl Tls {
         tls.configure(config).map(|()| tls)
     }
 
-    /// Follows this configuration from now on.
+    /// Uses this configuration for all new connections.
     ///
     /// # Errors
-    /// The directive or file that cannot be used. Nothing has changed then.
+    /// The directive or file that cannot be used. The previous configuration then stays in use.
     pub fn configure(&self, config: &Config) -> Result<(), String> {
         let (wanted, mut loaded) = (Settings::of(config)?, self.loaded.lock());
         match wanted {

@@ -18,14 +18,15 @@ pub enum Accepted {
     Client {
         /// The socket, in non-blocking mode.
         stream: platform::Released,
-        /// The client, which is counted already.
+        /// The client, which has already been added to the node's list of clients.
         client: ConnectedClient,
     },
     /// A connection from another node, which forwards clients or asks for parts of partitioned sorted sets.
     Node(Box<BusConnection>),
 }
 
-/// A client's entry among the connected ones. Dropping it removes the client, wherever its connection ends.
+/// A client's entry in the node's list of connected clients. Dropping the entry removes the client from the
+/// list, no matter where its connection ends.
 pub struct ConnectedClient {
     node: Arc<Node>,
     /// The part of the client's state that other tasks may see.
@@ -77,13 +78,14 @@ impl Drop for ConnectedClient {
 pub struct Worker {
     /// The node.
     pub node: Arc<Node>,
-    /// Holds the connections' replies back until the log has the data that they show.
+    /// Holds each reply back until the changes that the reply reveals are safe in the log.
     pub gate: ReplyGate,
     /// State that is reused for each request.
     pub scratch: RefCell<RunScratch>,
     /// The read buffer that the worker's connections share.
     pub input: RefCell<Vec<u8>>,
-    /// The number of connections whose reply comes later. WAIT's comes with a replica's acknowledgement.
+    /// The number of connections that are waiting for a deferred reply. For example, the reply to WAIT is
+    /// deferred until replicas have acknowledged the writes.
     pub late_replies: Cell<usize>,
 }
 

@@ -10,12 +10,13 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 use super::worker::Accepted;
 
-/// A connection for the first worker that takes it.
+/// A new connection that may be offered to several workers. The first worker that takes the connection serves
+/// it.
 #[derive(Clone)]
 pub struct Offer(Arc<Mutex<Option<Accepted>>>);
 
 impl Offer {
-    /// The connection, unless another worker has it.
+    /// Takes the connection. Returns `None` if another worker has already taken it.
     pub fn take(&self) -> Option<Accepted> {
         self.0.lock().take()
     }
@@ -31,7 +32,8 @@ pub struct Workers {
 }
 
 impl Workers {
-    /// Also returns the queues of `count` regular workers, followed by that of the spare one.
+    /// Creates the queues. Also returns the receiving ends for `count` regular workers, followed by the one
+    /// for the spare worker.
     pub fn new(count: usize) -> (Arc<Self>, Vec<UnboundedReceiver<Offer>>) {
         let (mut regular, queues): (Vec<_>, _) = (0..=count).map(|_| mpsc::unbounded_channel()).unzip();
         let spare = regular.remove(count);

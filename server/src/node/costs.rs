@@ -41,7 +41,7 @@ impl Node {
         if self.diagnostics.slot_costs.is_on() {
             self.diagnostics.slot_costs.count(SlotId::from_key(first), cost);
         }
-        // A shard channel has a slot, but is no key.
+        // A sharded pub/sub channel has a slot, but it is not a key, so HOTKEYS does not count it.
         if self.diagnostics.hot_keys.is_on() && !spec.has(Flag::Pubsub) {
             self.diagnostics.hot_keys.count(&keys, cost, platform::monotonic_ms());
         }

@@ -7,8 +7,9 @@
 
 use holdfast_ids::Epoch;
 
-/// A member stays ready for at most this long, or for the node timeout if that is longer. For the same
-/// time, a change of master counts as the cause of a wait.
+/// During a change of master, a waiting member still reports that it is ready for at most this long, or for
+/// the node timeout if that is longer. A wait that begins within the same time after a change of master is
+/// attributed to that change.
 const GRACE_MS: u64 = 10_000;
 
 /// What a member waits for, with the text that health checks show.
@@ -17,9 +18,9 @@ pub enum Wait {
     /// The member is a replica that could take over, and has lost the link to its master. This is the first
     /// sign of a master's death.
     Link(&'static str),
-    /// The member has its data, and waits for something that it has to wait for in every change of master.
+    /// The member has its data, and waits for a normal step of a change of master, such as getting its lease.
     Role(&'static str),
-    /// No change of master explains this wait.
+    /// The member waits for a reason that is unrelated to a change of master.
     Other(&'static str),
 }
 

@@ -35,7 +35,7 @@ pub(crate) mod standby;
 mod failover_grace;
 /// Why the node does not serve yet.
 pub(crate) mod readiness;
-/// The target of `service-port`.
+/// The shared state of `service-port`, such as the master to which the port forwards clients.
 pub(crate) mod service_state;
 /// Asks the node to stop.
 pub(crate) mod shutdown;
@@ -127,7 +127,7 @@ pub struct Node {
     pub config: SharedConfig,
     /// The cluster, in cluster mode and in a replica set.
     pub cluster: Option<holdfast_replication::Handle>,
-    /// The role of a lone node.
+    /// The replication role of a node that is in no cluster and no replica set.
     pub standalone: Option<Arc<holdfast_replication::Standalone>>,
     /// The databases that SELECT can choose.
     pub databases: Databases,
@@ -135,9 +135,10 @@ pub struct Node {
     pub clients: Clients,
     /// The ports for clients.
     pub ports: ports::Ports,
-    /// The target of `service-port`.
+    /// The shared state of `service-port`, such as the master to which the port forwards clients.
     pub service: ServiceState,
-    /// The pending decisions about popped elements.
+    /// Tracks popped list elements until it is decided whether their client has received them, or they must
+    /// be put back.
     pub deliveries: Arc<Deliveries>,
     /// How long there have been too few replicas for writes.
     replica_shortage: Mutex<shortage::Shortage>,
@@ -147,7 +148,7 @@ pub struct Node {
     pub refusals: Refusals,
     /// Counters for INFO.
     pub stats: Stats,
-    /// What has been slow or expensive.
+    /// Records of slow or expensive commands and events, such as SLOWLOG and LATENCY.
     pub diagnostics: Diagnostics,
     /// Scripts and functions.
     pub lua: LuaCode,
@@ -219,9 +220,9 @@ pub struct Process {
 pub struct Refusals {
     /// Recent denials (ACL LOG).
     pub denials: Denials,
-    /// Logs refused logins.
+    /// Writes refused logins to the node's text log.
     pub logins: RefusalLog,
-    /// Logs the commands that their user may not run.
+    /// Writes commands that were refused by the ACL rules to the node's text log.
     pub commands: RefusalLog,
 }
 
@@ -411,8 +412,8 @@ impl Node {
         self.cluster.as_ref().filter(|_| !session.info.via_service_port)
     }
 
-    /// Whether this node is a member of a replica set that does not currently serve as the master. Such a
-    /// member never calls itself master, so that no health check sends clients to it.
+    /// Whether this node is a member of a replica set, and is not currently serving as the master. Such a
+    /// member never reports the role `master`, so that no health check sends clients to it.
     pub fn is_member_out_of_service(&self) -> bool {
         // The view alone is not enough: it is stale right after the process was paused.
         self.replica_set()
@@ -449,7 +450,7 @@ impl Node {
         Login::for_new_client(&self.users, self.is_sure_of_users())
     }
 
-    /// The position of the log that a reply waits for.
+    /// How safe a record must be in the log before a reply that depends on the record is sent.
     pub fn ack_level(&self) -> AckLevel {
         // In a cluster `write-ack` is part of what counts as committed, so that changing the setting does not
         // weaken the guarantee of a waiting write. Without a cluster there is no in-sync set.
@@ -494,7 +495,7 @@ impl Node {
         (epoch.0 << 44) | ((count << 1) % (1 << 44)) | u64::from(client.via_service_port)
     }
 
-    /// Whether this node is a replica, or only reads a member's directory.
+    /// Whether this node is a replica, or runs read-only on a cluster member's directory without the cluster.
     pub fn is_replica(&self) -> bool {
         match &self.cluster {
             Some(cluster) => cluster.is_replica(),
@@ -546,7 +547,8 @@ impl Node {
         self.debug.active_expiry.load(Ordering::Relaxed) && self.may_expire() && !is_held_back
     }
 
-    /// Memory for locking slots from inside the node (expiry, eviction).
+    /// Returns the working memory that is needed to lock slots outside a client's request, for example for
+    /// expiry or eviction.
     pub fn scratch() -> Scratch {
         Scratch::default()
     }

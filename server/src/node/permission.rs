@@ -77,10 +77,11 @@ pub fn check_prefix(
     Err(refuse(node, session, &Subject { args: &args, ..*subject }, Denial::Key(1), Place::Request))
 }
 
-/// Whether a request waits instead of being refused while this node cannot be sure that its ACL users are up
-/// to date. That state is often brief: a pause of almost the node timeout ends the lease on the users, and
-/// the voters' next pongs renew it. A node that has just started gets its first lease on the users a moment
-/// after it reports that it serves.
+/// Whether a request should wait, instead of being refused, while this node cannot be sure that its ACL users
+/// are up to date. The node is sure of that only while it holds a lease from the voters, and it often lacks
+/// that lease only briefly. For example, the lease ends when the process is paused for almost the node
+/// timeout, and the voters' next pongs renew it. Also, a node that has just started gets its first such lease
+/// a moment after it reports that it serves.
 #[cold]
 pub fn waits_for_users(node: &Node, session: &Session, subject: &Subject<'_>) -> bool {
     let Some(cluster) = &node.cluster else { return false };
@@ -111,8 +112,9 @@ fn why_in_doubt(node: &Node) -> String {
     format!("{} {why}", if node.is_sharded() { "CLUSTERDOWN" } else { "MASTERDOWN" })
 }
 
-/// A node that is cut off serves no data. But operators must be able to inspect the node, and to repair it
-/// from its own machine. For those commands the node uses its last known users.
+/// Whether a command may run although this node cannot confirm that its ACL users are up to date. A node that
+/// is cut off serves no data. But operators must be able to inspect the node, and to repair it from its own
+/// machine. For those commands the node uses its last known users.
 #[cold]
 fn may_run_in_doubt(node: &Node, session: &Session, Subject { id, spec, args, .. }: &Subject<'_>) -> bool {
     if sabotage::is_on(Switch::OldUsersTrusted) {

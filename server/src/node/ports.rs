@@ -15,7 +15,7 @@ type Prepare = Box<dyn Fn(&Config, &Config) -> Result<(), String> + Send + Sync>
 /// drops the request.
 pub type Reopen = UnboundedSender<String>;
 
-/// The node's link to its ports.
+/// Lets CONFIG SET reach the tasks that listen on the client ports.
 #[derive(Default)]
 pub struct Ports {
     prepare: OnceLock<Prepare>,
@@ -28,7 +28,8 @@ impl Ports {
         self.prepare.get_or_init(|| prepare);
     }
 
-    /// The last step of CONFIG SET that may refuse.
+    /// Checks the new addresses and loads the new certificates. This is the last step at which CONFIG SET may
+    /// refuse a change.
     ///
     /// # Errors
     /// When an address cannot be bound, or a certificate cannot be used. Nothing has changed then.
@@ -36,7 +37,7 @@ impl Ports {
         self.prepare.get().map_or(Ok(()), |prepare| prepare(old, new))
     }
 
-    /// The requests for the task of one port.
+    /// Returns a channel on which the task of one port receives requests to reopen its port.
     pub fn requests(&self) -> UnboundedReceiver<Reopen> {
         let (sender, receiver) = unbounded_channel();
         self.tasks.lock().push(sender);

@@ -32,7 +32,8 @@ pub fn why_not_serving(node: &Node) -> Option<&'static str> {
     grace.judge(platform::monotonic_ms(), mastership.unwrap_or_default(), wait).map(Wait::text)
 }
 
-/// Why the clients of this member's `service-port` do not reach a master that serves others.
+/// Why this member cannot forward the clients of its `service-port`, although the master serves other
+/// members.
 pub fn why_not_forwarding(node: &Node) -> Option<&'static str> {
     node.service.why_not_forwarding().filter(|_| node.config.snapshot().service_port != 0)
 }
@@ -55,7 +56,8 @@ fn present_wait(node: &Node, cluster: &Handle, view: &View) -> Option<Wait> {
     if link.as_ref().zip(of_master).is_some_and(|(link, master)| link.applied_lsn >= master.written.lsn) {
         node.readiness.has_reached_master.store(true, Relaxed);
     }
-    // The in-sync set may still name a member whose log has lost its end, or whose directory is older.
+    // Being in the in-sync set is not enough: the set may still name a member that has lost the end of its
+    // log, or that runs on an older copy of its directory.
     let is_outdated = me.and_then(|me| me.liveness.positions).is_some_and(|own| own.outdated);
     let state = RoleState {
         is_open: node.store.slots().are_open_to_commands(),
@@ -91,8 +93,9 @@ struct RoleState {
     is_in_sync: bool,
 }
 
-/// A master must have begun its role. A replica must be able to take over: an operator who waits for this
-/// node to be ready may stop its master next, and replace that machine's disk.
+/// What this node waits for before it can fulfil its role. A master must be accepting commands. A replica
+/// must be able to take over as master, because an operator who waits for this node to be ready may stop its
+/// master next, and replace that machine's disk.
 fn why_not_in_role(view: &View, state: RoleState) -> Option<Wait> {
     let other = |text| Some(Wait::Other(text));
     let for_role = |text| if state.has_data { Some(Wait::Role(text)) } else { other(text) };

@@ -15,7 +15,7 @@ use crate::client::forwarding::messages::Handover;
 /// The target of `service-port`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ServiceTarget {
-    /// No target, for this reason. The port is closed.
+    /// There is no master to forward to, and the port is closed. The text gives the reason.
     Closed(&'static str),
     /// There is no master, but there should be one soon. New connections wait.
     Waiting,
@@ -40,7 +40,7 @@ pub enum MasterPath {
     /// this member's side.
     #[default]
     Unknown,
-    /// An echo has passed.
+    /// An echo (a test with a large message) has succeeded.
     Works {
         /// Until when the last successful echo counts, in ms on the monotonic clock.
         until_ms: u64,
@@ -72,9 +72,10 @@ pub struct ServiceRoute {
 
 /// The state of `service-port`.
 pub struct ServiceState {
-    /// The newest route.
+    /// The newest [`ServiceRoute`], which says where `service-port` forwards its clients.
     pub service_route: watch::Sender<ServiceRoute>,
-    /// Whether sessions may run here.
+    /// Whether this node may run clients' sessions yet. After a handover, it first waits for the previous
+    /// master's sessions.
     pub arrivals: Arrivals,
     /// The subscribers that have left for the next master.
     pub departures: Departures,
@@ -84,7 +85,7 @@ pub struct ServiceState {
     /// The last attempt to open the port has failed. Another program may have taken the port while it was
     /// closed.
     pub cannot_listen: AtomicBool,
-    /// What the echoes to the master show.
+    /// The result of the latest tests whether large messages pass between this member and the master.
     pub master_path: Mutex<MasterPath>,
     /// Whether a worker is too busy to serve its links.
     pub worker_beats: WorkerBeats,
@@ -133,7 +134,7 @@ impl Default for ServiceState {
 pub struct WorkerBeats(Mutex<Vec<u64>>);
 
 impl WorkerBeats {
-    /// Time between two beats of a worker.
+    /// How often a worker records that it is running its tasks, in ms.
     pub const PERIOD_MS: u64 = 500;
     /// The field that a node's stats have while [`Self::is_any_busy`] is true.
     pub const BUSY_FIELD: &str = "worker_is_busy";
@@ -150,7 +151,8 @@ impl WorkerBeats {
         self.0.lock()[worker] = now_ms;
     }
 
-    /// Whether a worker has missed its last beats.
+    /// Whether any worker has not reported for several periods, which means that it is busy with a long
+    /// command.
     pub fn is_any_busy(&self, now_ms: u64) -> bool {
         self.0.lock().iter().any(|beat_ms| now_ms > beat_ms + 3 * Self::PERIOD_MS)
     }
@@ -242,13 +244,14 @@ impl Arrivals {
         is_in_time
     }
 
-    /// Whether everything that the predecessor has announced is here.
+    /// Whether all scripts and subscribers that the previous master has announced have arrived.
     pub fn are_complete(&self) -> bool {
         let (arrived, announced) = self.subscribers();
         announced.is_some_and(|announced| arrived >= announced)
     }
 
-    /// How many subscribers have arrived, and how many the predecessor has announced, if it has.
+    /// How many subscribers have arrived, and how many the previous master has announced. The second number
+    /// is `None` until the announcement arrives.
     pub fn subscribers(&self) -> (u64, Option<u64>) {
         let Awaited { epoch, announced, subscribers } = *self.awaited.lock();
         (

@@ -56,7 +56,8 @@ impl Node {
                 | "tls-cluster"
                 | "replica-priority"
                 | "cluster-replica-no-failover" => {
-                    // The bus would not run without a port.
+                    // `bus_port` cannot fail here, because the cluster bus would not be running without a
+                    // valid port.
                     if let (Some(cluster), Ok(bus_port)) = (&self.cluster, config.bus_port()) {
                         cluster.announce(bus_settings::announced(&config, bus_port));
                     }
@@ -94,7 +95,7 @@ impl Node {
         let config = self.config.snapshot();
         let own = &view.node(view.routes.me)?.record.address;
         let has_tls = config.tls_port != 0;
-        // Certificates are issued for names.
+        // With TLS, prefer the host name, because certificates are issued for names and not for IP addresses.
         let host = if has_tls && !own.hostname.is_empty() { &own.hostname } else { &own.ip };
         let port = if has_tls == config.announces_tls() { own.port } else { config.port_beside_service() };
         Some(address_text(host, port))

@@ -9,10 +9,10 @@ pub type Entries = BTreeMap<String, String>;
 /// What a node knows of the stored settings.
 #[derive(Default)]
 pub struct SettingsState {
-    /// The entries in the node's log.
+    /// The settings that are stored in this node's own log.
     pub of_log: Arc<Entries>,
-    /// If the node has opened a member's directory without its cluster: the entries of that cluster, until
-    /// they are in the node's log.
+    /// The settings of the directory's former cluster, if the node has opened a member's directory without
+    /// that cluster. They are kept here until they are written to the node's log.
     pub of_cluster: Option<Arc<Entries>>,
     /// The users and settings of the directory's former cluster are not durable in the node's log yet.
     pub is_attached: bool,
@@ -23,6 +23,7 @@ pub struct SettingsState {
     /// The settings that the node is currently storing. A setting is listed once for each command that stores
     /// it.
     pub storing: Vec<&'static str>,
-    /// The directives for which the node's file had a value at the start that was not known before.
+    /// The directives whose value in the node's configuration file was new when the node started, which means
+    /// that an operator has edited the file.
     pub edited: Vec<&'static str>,
 }

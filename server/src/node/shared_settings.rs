@@ -54,11 +54,13 @@ pub const OF_APPLICATIONS: [&str; 19] = [
 ];
 /// The longest value that is stored, bytes. Every change of the registry carries the settings.
 pub const VALUE_BYTES_MAX: usize = 4096;
-/// How many marks an entry has. Half of them are the first ones, which the nodes' files may have for years.
+/// Maximum number of marks in an entry, where each mark identifies one earlier value of a setting. Half of
+/// the room is kept for the oldest marks, because the nodes' configuration files may contain those values for
+/// years.
 const MARKS_MAX: usize = 64;
 /// Pause after a proposal that has failed, ms.
 const PROPOSE_AGAIN_MS: u64 = 1000;
-/// The note in slot 0 with a lone node's entries, as a JSON object.
+/// The system key in slot 0 under which a node without a cluster stores its settings, as a JSON object.
 const NOTE: &[u8] = b":settings";
 const EARLIER: &str = "earlier";
 const OVERRIDDEN: &str = "overridden";
@@ -185,7 +187,7 @@ impl Node {
     /// Makes a node that has opened a member's directory without its cluster use the last settings of that
     /// cluster. The directory's log may contain older settings from before the node joined the cluster.
     pub fn keep_settings_of_cluster(&self, mut entries: Arc<Entries>) {
-        // With this setting, a node without replicas would refuse every write.
+        // Remove this setting, because with it a node without replicas would refuse every write.
         Arc::make_mut(&mut entries).remove("min-replicas-to-write");
         let mut state = self.shared_settings.lock();
         state.of_cluster = Some(entries);
@@ -217,7 +219,7 @@ impl Node {
     }
 
     pub(super) fn read_settings_of_log(&self) {
-        // Under the slot's lock, so that older entries never replace newer ones.
+        // Update the entries under the slot's lock, so that older entries never replace newer ones.
         self.store.slots().with(SlotId::default(), |slot| {
             self.shared_settings.lock().of_log = Arc::new(entries_in(slot.keyspace(DatabaseId::SYSTEM)));
         });
@@ -301,7 +303,8 @@ impl Node {
         let mut edit = Edit::new();
         if let Some(cluster) = &self.cluster {
             let registry = cluster.view().registry.clone();
-            // A replica set that has grown from a lone node has the id of that node's shard.
+            // If a replica set was formed from a standalone node, its cluster id equals the id of that node's
+            // shard.
             let has_grown = registry.shards.contains_key(&ShardId(registry.cluster.0));
             let of_log = self.shared_settings.lock().of_log.clone();
             if has_grown
@@ -369,7 +372,8 @@ impl Node {
     }
 }
 
-/// Follows the stored settings, and tells the cluster what this node's files have.
+/// Applies the stored settings whenever they change, and reports the values in this node's configuration
+/// files to the cluster.
 pub async fn follow(node: Arc<Node>) {
     let mut error = String::new();
     let Some(cluster) = &node.cluster else {

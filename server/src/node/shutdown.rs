@@ -29,12 +29,12 @@ impl Shutdown {
         self.requested.notify_one();
     }
 
-    /// Notes that the stop is past its handover.
+    /// Records that the shutdown has finished its handover to a replica, if there was one.
     pub fn note_closing(&self) {
         self.is_closing.store(true, Ordering::Relaxed);
     }
 
-    /// See [`Self::note_closing`].
+    /// Whether the shutdown has finished its handover; see [`Self::note_closing`].
     pub fn is_closing(&self) -> bool {
         self.is_closing.load(Ordering::Relaxed)
     }

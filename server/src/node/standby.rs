@@ -19,11 +19,11 @@ pub const PARTIAL_COPY: &str =
     "This standby's copy is not complete: holdfast standby status shows the details";
 
 impl Node {
-    /// The standby notes, which are stored in slot 0. If slot 0 is locked, returns the notes as they were
-    /// last read.
+    /// The stored state of this shard's standbys (the *notes*), which is kept in slot 0. If slot 0 is locked,
+    /// returns the notes as they were last read.
     pub fn standby_notes(&self) -> Notes {
         self.store.slots().with_if_unlocked(SlotId::default(), |slot| {
-            // HF.STANDBY reports notes that cannot be read.
+            // An error is ignored here, because HF.STANDBY reports notes that cannot be read.
             if let Ok(notes) = Notes::read(slot.keyspace(DatabaseId::SYSTEM)) {
                 *self.standby.notes.lock() = notes;
             }
@@ -32,7 +32,8 @@ impl Node {
         self.checked_by_log(notes)
     }
 
-    /// Corrects the notes for what this node's log has lost since they were written.
+    /// Adjusts the stored state of the standbys (`notes`), in case this node's log has lost records since
+    /// that state was written.
     pub fn checked_by_log(&self, mut notes: Notes) -> Notes {
         if notes.role.peer == Id::default() {
             return notes;
@@ -46,7 +47,7 @@ impl Node {
     /// Tells the store how much log to retain for standbys. Replicas retain it too, for a failover.
     pub fn keep_log_for_standbys(&self) {
         let log = self.store.log();
-        // A standby whose log is gone gets slot snapshots instead.
+        // If the log that a standby needs has already been deleted, the standby gets slot snapshots instead.
         let needed = self.standby_notes().needs.into_values().map(|needs| Lsn(needs.lsn));
         let from = needed.filter(|lsn| *lsn >= log.first_lsn()).min();
         // Ignore an error from the disk here: the next write will report it.
@@ -54,7 +55,7 @@ impl Node {
         self.store.set_needed_by_standby(from, self.config.snapshot().standby_backlog.bytes(disk_bytes));
     }
 
-    /// Brings the directory's copy of the role up to date, in the background.
+    /// Saves this node's standby role to a file in its directory, in the background.
     pub fn save_standby_role(&self) {
         let Ok(mut saved) = self.standby.saved_role.clone().try_lock_owned() else { return };
         let (role, store) = (self.standby.notes.lock().role.clone(), &self.store);

@@ -11,15 +11,15 @@ use holdfast_storage::standby::saved_role;
 use holdfast_storage::standby::steps::Notes;
 use tokio::sync::Semaphore;
 
-/// Most standbys of one cluster, and most threads that work for them at once.
+/// Maximum number of standbys of one cluster, and of threads that work for them at the same time.
 pub const STANDBYS_MAX: usize = 16;
-/// Most copies of slots at once.
+/// Maximum number of slot copies that are made for standbys at the same time.
 const COPIES_MAX: usize = 4;
 
-/// The connection of the service that may send batches to this master.
+/// The connection over which the standby service may send batches of changes to this master.
 #[derive(Clone, Copy)]
 pub struct Attached {
-    /// Its client's id.
+    /// The client id of the connection.
     pub client: u64,
     /// The log's reply period when the service attached. If the reply period has changed since, batches may
     /// have been lost.
@@ -35,17 +35,19 @@ type KeepRequest = (Vec<Position>, LogPoint);
 
 /// A node's state for standbys.
 pub struct StandbyState {
-    /// The notes, as they were read last.
+    /// The stored state of the standbys, as it was last read from slot 0.
     pub notes: Mutex<Notes>,
     /// The role as it is saved in the directory, or `None` if that copy cannot be read. The mutex is held
     /// while the copy is written.
     pub saved_role: Arc<tokio::sync::Mutex<Option<Role>>>,
-    /// The last HF.STANDBY KEEP that has created a quarantine, and the quarantine's path. The mutex is held
-    /// while a quarantine is created.
+    /// The last HF.STANDBY KEEP request that has set log records aside in a quarantine, and the path of that
+    /// quarantine. The mutex is held while a quarantine is created.
     pub kept: Arc<tokio::sync::Mutex<Option<(KeepRequest, String)>>>,
-    /// Changed only under the lock of slot 0.
+    /// The standby service's connection, if there is one. This field is changed only under the lock of slot
+    /// 0.
     pub attached: Mutex<Option<Attached>>,
-    /// The highest next fencing token, and until when it is reused (monotonic clock, ms).
+    /// A cached value: the highest fencing token that HF.LOCK would issue next, and the time until which the
+    /// cached value is used (monotonic clock, ms).
     pub tokens: Mutex<(i64, u64)>,
     /// Limits the threads that read the log.
     pub threads: Arc<Semaphore>,
@@ -71,7 +73,8 @@ impl StandbyState {
         }
     }
 
-    /// Notes that a setting or a stored script has changed, which a standby's service copies.
+    /// Records that a setting or a stored script has changed. The standby service copies such changes to the
+    /// standby.
     pub fn note_setup_change(&self) {
         self.setup_changes.fetch_add(1, Ordering::Release);
     }

@@ -15,8 +15,8 @@ pub(super) struct State {
     /// The relation of each node that was met, keyed by the node's address, with the time until which the
     /// entry is valid.
     pub met: BTreeMap<String, (&'static str, u64)>,
-    /// The address of the cluster that has replaced this one: first as the registry has it, and then one that
-    /// the registry does not have yet.
+    /// The address of the cluster that has replaced this one. The first element comes from the registry. The
+    /// second is an address that this node has discovered, and that is not in the registry yet.
     pub successors: [Option<String>; 2],
     /// The other cluster of the source/standby pair, if that cluster is the one that accepts writes.
     source: Option<String>,
@@ -34,7 +34,8 @@ impl Relatives {
         Self { store, state: Mutex::default() }
     }
 
-    /// Closes or opens this node to writes, as the registry says.
+    /// Blocks or allows writes on this node, depending on whether the registry says that another cluster has
+    /// replaced this one.
     pub fn follow(&self, registry: &Registry) {
         self.change(|state| {
             state.successors[0] = registry.superseded_by().map(|successor| successor.address.clone());

@@ -36,7 +36,7 @@ impl TurnState {
         self.0.load(Relaxed) & OUTDATED != 0
     }
 
-    /// Call this before the thread waits for anything but a slot.
+    /// Ends the thread's turn. Call this before the thread waits for anything other than a slot's lock.
     #[inline]
     pub fn end(&self) {
         self.0.store(self.0.load(Relaxed) & !(RUNS | OUTDATED), Release);

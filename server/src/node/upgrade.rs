@@ -17,9 +17,10 @@ use crate::platform;
 
 /// Pause after a failure, ms.
 const AGAIN_MS: u64 = 1000;
-/// How long a member may take for its stats, ms.
+/// How long a member may take to answer a request for its stats, in ms.
 const STATS_MS_MAX: u64 = 10_000;
-/// The field of INFO that has [`unready_standby`]. Each master knows only the standbys of its own shard.
+/// The name of the INFO field that shows [`unready_standby`]. Each master knows only the standbys of its own
+/// shard.
 pub const UNREADY_STANDBY_FIELD: &str = "upgrade_waits_for_standby";
 
 /// Lets the whole cluster, or this lone node, write the newest formats.
@@ -62,8 +63,9 @@ async fn check_members(cluster: &Handle, level: FormatLevel) -> Result<(), Strin
     Ok(())
 }
 
-/// Whether this node has the newest notes about the standbys of a shard. This includes a shard without slots,
-/// because a standby that has not read since the slots migrated away is known only in that shard.
+/// Whether this node holds the newest stored state of a shard's standbys. A shard without slots counts too:
+/// if a standby has not read from the shard since its slots migrated away, only that shard knows about the
+/// standby.
 fn has_notes(node: &Node) -> bool {
     node.cluster.as_ref().map_or(!node.is_replica(), |cluster| {
         let shard = node.store.shard_id();

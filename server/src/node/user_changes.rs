@@ -29,14 +29,15 @@ const TIMEOUT_MS: u64 = 30_000;
 
 /// A change that is stored.
 pub struct Changed<T> {
-    /// What the edit has returned.
+    /// The value that the function which made the change has returned.
     pub value: T,
     /// What the reply has to wait for.
     pub point: ReplyPoint,
 }
 
 impl<T> Changed<T> {
-    /// A change whose reply waits for no log.
+    /// A change that was stored in the cluster's registry, so that its reply does not have to wait for this
+    /// node's log.
     pub fn in_registry(value: T) -> Self {
         Self { value, point: ReplyPoint { lsn: Lsn::ZERO, reply_period: 0 } }
     }
@@ -123,7 +124,8 @@ pub(super) async fn in_log<T>(
     }
 }
 
-/// Returns `None` if the slots are closed, as they are for a moment after a start.
+/// Appends the change to the log. Returns `None` if the slots do not accept commands, as is the case for a
+/// moment after a start.
 fn append<T>(
     node: &Node,
     key: &[u8],
@@ -258,7 +260,8 @@ impl FollowedUsers {
         let slots = node.store.slots();
         let users = &node.users;
         let of_log = slots.system_version();
-        // The log of a member's directory may have the users from before its cluster.
+        // Do not load users from the log of a cluster member's directory, because that log may contain users
+        // from before the node joined its cluster.
         let is_alone = node.cluster.is_none() && !node.is_replica() && !node.is_attached();
         if std::mem::replace(&mut self.of_log, of_log) != of_log && is_alone {
             users.follow_log(slots);
@@ -284,7 +287,8 @@ impl FollowedUsers {
         {
             return;
         }
-        // A replica set that has grown from a lone node has the id of that node's shard.
+        // If a replica set was formed from a standalone node, its cluster id equals the id of that node's
+        // shard.
         let is_own = registry.shards.contains_key(&ShardId(registry.cluster.0));
         if registry.nodes.len() > 1 && !is_own {
             tracing::warn!(

@@ -97,7 +97,7 @@ pub async fn detach(node: Arc<Node>, standalone: Arc<Standalone>) -> Result<(), 
 /// Why the record of the passwords cannot be read.
 pub async fn resume_detaching(node: &Node) -> Result<(), String> {
     if node.is_detaching() {
-        // With a full disk the node still serves reads.
+        // Only log a failure, so that a node with a full disk still starts and serves reads.
         if let Err(error) = finish_detaching(node).await {
             tracing::warn!(error, "REPLICAOF NO ONE was interrupted, and has to be sent again");
         }

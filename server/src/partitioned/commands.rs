@@ -31,8 +31,8 @@ use crate::node::Node;
 
 /// The longest argument of a command, bytes. Members and bounds may be sent to all parts, several at a time.
 const ARGUMENT_BYTES_MAX: usize = 64 << 10;
-/// The longest command, bytes, with 32 more for each argument. It is limited because all clients of a worker
-/// share its connection to a master.
+/// Maximum size of a command, in bytes. Each argument counts as its length plus 32 bytes. The size is limited
+/// because all clients of a worker share one connection to each master.
 const COMMAND_BYTES_MAX: usize = 64 << 20;
 
 /// Runs a command on a partitioned sorted set, outside of a transaction. The key of such a set holds a
@@ -90,25 +90,25 @@ fn may_cache(session: &Session) -> bool {
 pub enum Kind {
     /// Each part runs the command for its own members.
     Members,
-    /// Shows one score for each member.
+    /// Returns one score for each of the given members.
     Scores,
     /// Counts the members between two bounds.
     Count,
     /// Every part runs the same command, and the numbers in their replies are added.
     Sum,
-    /// MEMORY USAGE: as `Sum`.
+    /// MEMORY USAGE, which adds up the parts' replies as `Sum` does.
     Memory,
-    /// Shows a member's rank.
+    /// Returns a member's rank.
     Rank,
-    /// Shows members in order.
+    /// Returns a range of members, in order.
     Range,
     /// Removes the first or last members.
     Pop,
     /// Removes members by their rank.
     RemoveRanks,
-    /// Shows random members.
+    /// Returns random members.
     Random,
-    /// Shows the members of one part after the other.
+    /// Iterates over the members, one part after the other.
     Scan,
 }
 

@@ -101,7 +101,8 @@ impl Caller {
     /// the pending answers of each master. Skips questions about slots without a master, and those that the
     /// same master may still receive from an earlier send (`may_come`).
     fn send(&self, questions: &Questions, open: Vec<usize>, may_come: &SentBefore) -> Vec<Sent> {
-        // Without a cluster, sets come only from a restore, and this node has all existing parts.
+        // Without a cluster, a partitioned set can only have come from a restored backup, and all of its
+        // existing parts are on this node.
         let view = self.node.cluster.as_ref().map(|cluster| cluster.view());
         let mut batches: BTreeMap<Option<NodeId>, Vec<usize>> = BTreeMap::new();
         for number in open {
@@ -197,7 +198,8 @@ struct Sent {
 /// For each question that must not run late: the master that may still receive it on an abandoned connection.
 type SentBefore = BTreeMap<usize, Option<NodeId>>;
 
-/// The questions that a command asks at once. Each is about one slot, and has a number.
+/// The requests (*questions*) that one command sends to masters at the same time. Each question is about one
+/// slot, and has a number.
 enum Questions {
     /// Each question has its own request and answer.
     Separate(Vec<Ask>),
@@ -234,7 +236,7 @@ impl Questions {
         }
     }
 
-    /// How many of these questions for one master are in one request.
+    /// How many of the questions `numbers`, which all go to one master, are combined into one request.
     fn in_one_request(&self, numbers: &[usize]) -> usize {
         match self {
             Self::Separate(_) => 1,

@@ -81,7 +81,8 @@ pub fn create(
     }))
 }
 
-/// Gives a key a directory, if the key does not exist, and opens the parts.
+/// Creates a partitioned set: stores the directory of its parts at the key, if the key does not exist, and
+/// opens the parts.
 pub(super) async fn create_set(
     masters: &impl Masters,
     database: DatabaseId,
@@ -107,7 +108,7 @@ pub(super) async fn open_parts(masters: &impl Masters, directory: Directory) -> 
     masters.ask_all((0..directory.parts).map(open).collect()).await.map(|_| ())
 }
 
-/// Checks that the key still names the set, whose parts have just been changed.
+/// Checks that the key still refers to this set. Call this after the set's parts have been changed.
 pub(super) async fn check_name(
     masters: &impl Masters,
     database: DatabaseId,
@@ -136,7 +137,7 @@ async fn create_alias(
     name_set(masters, database, key, Directory { is_alias: true, ..directory }).await
 }
 
-/// Gives a key a directory, if the key does not exist.
+/// Stores the directory of a set's parts at the key, if the key does not exist.
 pub(super) async fn name_set(
     masters: &impl Masters,
     database: DatabaseId,
@@ -270,10 +271,10 @@ async fn ended_sets(node: &Node, names: &mut Names) -> Vec<(SlotId, Vec<Director
     ended
 }
 
-/// The ended sets of one slot, and the number of keys that were searched.
+/// Returns the sets of one slot that no key refers to any more, and the number of keys that were searched.
 fn ended_in(slot: &Slot, names: &mut Names) -> (Vec<Directory>, usize) {
     const NEVER: u64 = 0;
-    // The sets whose last known key does not name them any more, with their numbers of parts.
+    // The sets that their last known key no longer refers to, each with its number of parts.
     let mut left: BTreeMap<SetId, usize> = BTreeMap::new();
     let mut searched = slot.keyspace(DatabaseId::PARTS).len();
     slot.keyspace(DatabaseId::PARTS).for_each(|key, value, _| {

@@ -256,7 +256,8 @@ fn create(
     Ok(())
 }
 
-/// FIND key database: the directory at a client's key; null if it has none.
+/// `FIND key database`: returns the directory of parts that is stored at a client's key, or null if the key
+/// holds none.
 fn find(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,

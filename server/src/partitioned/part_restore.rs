@@ -83,8 +83,8 @@ fn list(
                 break;
             }
             data.select(DatabaseId(database));
-            // Sets without a name are not listed, because they were deleted and their parts will be deleted,
-            // too.
+            // Sets that no key refers to are not listed, because they were deleted and their parts will be
+            // deleted, too.
             data.visit(slot, |keys| {
                 for_each_name(keys, |id, name| {
                     if let Some(directory) = began_here.remove(&id) {

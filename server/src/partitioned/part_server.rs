@@ -39,7 +39,7 @@ const REPLIES_BYTES_MAX: usize = 64 << 20;
 /// The log is checked again after this many ms, even without a notification.
 const CHECK_MS: u64 = 50;
 
-/// The replies to a frame, and what they wait for.
+/// The replies to the requests of one frame, and the log position that must be safe before they are sent.
 struct Replies {
     bytes: Vec<u8>,
     lsn: Lsn,

@@ -107,7 +107,7 @@ impl Start {
         self.skip_max <= SKIPPED_MAX + 2 * self.reserve
     }
 
-    /// The reserve after a further estimate that was wrong.
+    /// The safety margin to use after another estimate has turned out to be wrong.
     fn larger_reserve(&self) -> u64 {
         (2 * self.reserve + RESERVE).min(RESERVE_MAX)
     }
@@ -253,7 +253,7 @@ impl<M: Masters> PartitionedSet<'_, M> {
             return Ok(Step::Found(Vec::new()));
         }
         let position = outside + left;
-        // Now it is known how many members have to be left out.
+        // The answers show exactly how many members have to be skipped.
         let mut start = Start { skip: left, skip_max: left, position: Some(position), ..start.clone() };
         if start.is_close() {
             return self.read(&start, expected, count).await;

@@ -18,7 +18,7 @@ use tokio::net::tcp;
 use super::tls_stream::TlsStream;
 use super::{Bound, TcpStream};
 
-/// A socket on its way from one runtime to another, and the TLS configuration for it.
+/// A socket that is being moved from one tokio runtime to another, with its TLS configuration.
 pub struct Released {
     socket: std::net::TcpStream,
     tls: Option<Arc<ServerConfig>>,
@@ -48,7 +48,8 @@ pub enum OwnedWriteHalf {
     Tls(Rc<TlsStream>),
 }
 
-/// A client's socket, as other threads see it. It does not keep the connection open.
+/// A handle with which other threads can inspect a client's socket. The handle does not keep the connection
+/// open.
 #[derive(Debug)]
 pub enum SocketObserver {
     /// Without TLS.
@@ -104,7 +105,7 @@ impl OwnedWriteHalf {
         }
     }
 
-    /// The same socket for other threads.
+    /// Returns a handle with which other threads can inspect this socket.
     pub fn observer(&self) -> SocketObserver {
         match self {
             Self::Plain(half) => SocketObserver::Plain(Arc::downgrade(half)),
@@ -174,7 +175,7 @@ fn unacknowledged_bytes(socket: &TcpStream) -> usize {
 fn is_closed_by_peer(socket: &TcpStream) -> bool {
     // Besides RDHUP, the system reports errors of the connection.
     let mut polled = [PollFd::new(socket, PollFlags::RDHUP)];
-    // A failed call says nothing about the client.
+    // If the call fails, the connection is not treated as closed.
     rustix::event::poll(&mut polled, Some(&Timespec::default())).is_ok_and(|count| count > 0)
 }
 
@@ -258,7 +259,7 @@ pub fn release(stream: TcpStream, tls: Option<Arc<ServerConfig>>) -> io::Result<
     Ok(Released { socket: stream.into_std()?, tls })
 }
 
-/// Puts a socket on the running runtime.
+/// Registers a socket with the current thread's tokio runtime.
 ///
 /// # Errors
 /// The operating system's error.

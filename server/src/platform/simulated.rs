@@ -26,7 +26,7 @@ pub type ClientStream = TcpStream;
 /// The write half, with the same methods as tokio's.
 pub struct OwnedWriteHalf(RefCell<turmoil::net::tcp::OwnedWriteHalf>);
 
-/// Stands for a client's socket in other tasks.
+/// The simulation's placeholder for a handle with which other tasks inspect a client's socket.
 #[derive(Debug)]
 pub struct SocketObserver;
 
@@ -109,7 +109,7 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     TcpStream::connect(SocketAddr::new(ip, port)).await
 }
 
-/// The simulated network has no such options.
+/// Does nothing, because the simulated network has no socket options.
 ///
 /// # Errors
 /// Never.
@@ -117,7 +117,7 @@ pub fn configure(_stream: &TcpStream, _keepalive_s: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// The simulated network has its own limits.
+/// Does nothing, because the simulated network has its own buffer limits.
 ///
 /// # Errors
 /// Never.
@@ -138,7 +138,7 @@ pub fn leaves_room_for(_stream: &TcpStream, _count: u64) -> bool {
     true
 }
 
-/// The socket stays on its host.
+/// Returns the socket unchanged, because a simulated host has only one runtime.
 ///
 /// # Errors
 /// Never.
@@ -146,7 +146,7 @@ pub fn release(stream: TcpStream, _tls: Option<Arc<ServerConfig>>) -> io::Result
     Ok(stream)
 }
 
-/// The socket stays on its host.
+/// Returns the socket unchanged, because a simulated host has only one runtime.
 ///
 /// # Errors
 /// Never.

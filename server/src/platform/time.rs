@@ -11,7 +11,7 @@ const MS_DIGITS_MIN: usize = 9;
 
 /// Milliseconds since 1970 as `2026-11-23T20:00:00.000Z`.
 pub fn utc(ms: u64) -> String {
-    // A damaged record can have any time. chrono ends in the year 262142.
+    // A damaged record can contain any time, but chrono supports dates only up to the year 262142.
     let time = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis);
     time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)
 }

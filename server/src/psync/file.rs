@@ -24,7 +24,7 @@ use crate::config::RdbFormat;
 /// Bytes that are written, and read, at once.
 const PIECE_BYTES: usize = 512 << 10;
 
-/// A file that is ready to be sent, and the commands that complete it.
+/// An RDB file that is ready to be sent, and the commands that follow it to add what the file cannot contain.
 pub struct File {
     /// The log position of the snapshot.
     pub point: ReplyPoint,
@@ -32,7 +32,7 @@ pub struct File {
     parts: TemporaryFile,
     commands: TemporaryFile,
     checksum: Checksum,
-    /// Bytes of `parts`, and then of `commands`, that `next_piece` has returned.
+    /// How many bytes `next_piece` has returned so far. It returns `parts` first, and then `commands`.
     given: u64,
 }
 
@@ -86,8 +86,8 @@ pub fn make_file(
     let mut snapshot = store.dataset_snapshot()?;
     let point = snapshot.point;
     let mut returning = std::mem::take(&mut snapshot.returning);
-    // A replica's lists must equal the master's, so elements in flight are left out. The replica gets such an
-    // element if the element returns to its list.
+    // Leave out popped elements whose receipt is not confirmed yet, because a replica's lists must equal the
+    // master's. The replica gets such an element later if the element is put back into its list.
     returning.retain(|_, _| options.is_file_only && !options.is_functions_only);
     let mut has_documents = false;
     snapshot.read(|database, key, value, expires_at_ms| {

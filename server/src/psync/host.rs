@@ -12,15 +12,15 @@ use crate::config::SharedConfig;
 
 /// The node that a Redis server replicates.
 pub trait Host: Send + Sync {
-    /// Its data and log.
+    /// The node's data and log.
     fn store(&self) -> &Arc<Store>;
-    /// Its configuration.
+    /// The node's configuration.
     fn config(&self) -> &SharedConfig;
-    /// Its cluster or replica set; `None` for a lone node.
+    /// The node's cluster or replica set; `None` if the node belongs to neither.
     fn cluster(&self) -> Option<&Handle>;
-    /// Its psync replicas.
+    /// The Redis servers that replicate the node.
     fn psync_replicas(&self) -> &PsyncReplicas;
-    /// The level that a record must reach before a client may see it.
+    /// How safe a record must be in the log before a client may see its change.
     fn ack_level(&self) -> AckLevel;
     /// Whether the node may append a record now, which means that it is a master and writes are not paused.
     fn accepts_writes(&self) -> bool;

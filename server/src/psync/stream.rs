@@ -63,7 +63,7 @@ pub struct PsyncStream {
 }
 
 impl PsyncStream {
-    /// A stream that begins at this place.
+    /// Creates a stream that begins at this position.
     pub fn new(node: Arc<dyn Host>, place: Place) -> Self {
         Self { id: place.id(node.store().log()), node, place }
     }

@@ -53,7 +53,8 @@ pub(super) fn admit(
         if session.info.service.is_closing.load(Ordering::Acquire) && !session.info.is_in_transaction() {
             return Err(Stop::Wait(Box::pin(std::future::pending())));
         }
-        // In a handover, the new master has been told to wait for this client if the client watches keys.
+        // Do not let a client change its watched keys during a handover: whether the client watches keys
+        // decides whether the new master was told to wait for it.
         if matches!(call.handler, Handler::Transaction) && !node.store.slots().are_open_to_commands() {
             return Err(Stop::TryAgain);
         }

@@ -45,7 +45,7 @@ pub(super) fn run_alone(
     )
 }
 
-/// As [`run_alone`], for a command that blocks its client when there is nothing to take.
+/// As [`run_alone`], for a command such as BLPOP, which blocks its client when no data are available.
 #[inline(never)]
 pub(super) fn run_blocking(
     node: &Arc<Node>,

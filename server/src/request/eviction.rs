@@ -94,7 +94,7 @@ pub(super) fn delete_expired(node: &Node, config: &Config, new_bytes: usize, scr
             if waits || batches >= EXPIRED_BATCHES.end {
                 room = Room::Later;
             }
-            // If no long script is running, each busy slot has already caused a wait.
+            // If no long script is running, this attempt has already waited once for each locked slot.
             if batches >= EXPIRED_BATCHES.end
                 || batch == Batch::Busy && !node.lua.scripts.has_long_running()
                 || batches >= EXPIRED_BATCHES.start && !node.is_over_memory(config)
@@ -119,8 +119,8 @@ fn evict(
     let mut freed = 0;
     for evicted in 0..KEYS_PER_COMMAND_MAX {
         let is_enough = evicted >= KEYS_PER_COMMAND && freed >= new_bytes;
-        // Closed slots belong to another master, now or soon. The command waits, or is refused for that
-        // reason.
+        // If the slots accept no commands, they belong to another master, or soon will. So evict nothing: the
+        // command will wait, or will be refused for that reason.
         if is_enough || !node.is_over_memory(config) || !node.store.slots().are_open_to_commands() {
             break;
         }

@@ -40,7 +40,8 @@ const LEFT_OUT: [(&str, &str); 11] = [
     ("cluster", "it needs a cluster"),
 ];
 
-/// Arguments that the documentation does not give in a usable form. `K` is a key.
+/// Handwritten arguments for the commands whose arguments cannot be generated from their documentation. `K`
+/// stands for a key.
 const WRITTEN_OUT: [(&str, &str); 18] = [
     ("bitfield", "K INCRBY u8 0 1"),
     ("geosearch", "K FROMLONLAT 1 1 BYRADIUS 1 M"),

@@ -113,7 +113,8 @@ pub fn run_request(
             node.search.indexes.drop_cursors_of(session.info.id, started_ns);
             match retry::delay(node, stop, session, scratch.config.load()) {
                 Ok(delay) => return Outcome::RetryAfter(delay),
-                // A client library would pass an error on to the application, but reconnects after a close.
+                // On `service-port`, close the connection instead of replying: a client library would pass an
+                // error on to the application, but it reconnects after a close.
                 Err(_) if session.info.via_service_port => return Outcome::Close,
                 Err(error) => {
                     scratch.turn.is_called = false;
@@ -232,8 +233,8 @@ fn put_mail_before_reply(
     if is_exec && protocol == Protocol::Resp2 && !session.info.is_monitor.load(Ordering::Relaxed) {
         return;
     }
-    // Split the reply off, so that the LSN gate of the reply does not release the first bytes of the
-    // messages.
+    // Take the reply out of the buffer first. Otherwise the first bytes of the messages would be sent as soon
+    // as the reply's LSN is safe.
     let reply = output.bytes.split_off(start);
     output.truncate(start);
     output.bytes.extend(messages.into_iter().chain(reply));

@@ -16,8 +16,8 @@ pub enum Outcome {
     Close,
     /// The reply comes later. The client's next request runs after it.
     Later(LaterReply),
-    /// The command found nothing to take (BLPOP …), so the client is blocked. It gets its reply later, or the
-    /// request is run again.
+    /// A blocking command such as BLPOP found no data, so the client is blocked. The client gets its reply
+    /// later, or the request is run again.
     Blocked(Box<BlockedRequest>),
     /// The request may not run yet. It is retried when this future completes.
     RetryAfter(Delay),
@@ -69,7 +69,7 @@ impl Outcome {
     }
 }
 
-/// Why a request has not run to its end.
+/// Why a request was stopped before it completed.
 pub(super) enum Stop {
     /// The client gets this error.
     Refused(CommandError),

@@ -143,9 +143,9 @@ impl Routed {
     /// The value for a request without keys, or on a node without a cluster.
     pub const ANYWHERE: Self = Self(std::ptr::null());
 
-    /// Turns READONLY in `checked` into a retry if the request was routed to this node. READONLY then means
-    /// that this node has become a replica since the routing, and routing again sends the client to the new
-    /// master. Cluster clients do not expect READONLY.
+    /// Turns a READONLY error in `checked` into a retry, if the request was routed to this node. In that case
+    /// the error means that this node has become a replica since the request was routed, and the retry
+    /// redirects the client to the new master. Cluster clients do not expect READONLY.
     #[inline]
     pub fn confirm(self, checked: CommandResult) -> Result<(), Stop> {
         match checked {

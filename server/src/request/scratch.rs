@@ -47,8 +47,8 @@ pub(super) struct Turn {
     pub tally: Tally,
     /// All checks were passed, and the request's handler was called.
     pub is_called: bool,
-    /// The LSN that the reply waits for when the handler answers with an error: an error shows the state of
-    /// the slots, too.
+    /// The LSN that the reply waits for when the handler returns an error. An error has to wait like any
+    /// other reply, because it can also reveal the contents of the slots.
     pub shown_lsn: Lsn,
     /// The log's reply period to which `shown_lsn` belongs.
     pub reply_period: u64,
@@ -121,8 +121,8 @@ impl RunScratch {
     }
 }
 
-/// The time, as a connection's turn sees it. It is read once per request, because the end of one request is
-/// the beginning of the next.
+/// The clock that a connection uses while it runs a batch of requests. The clock is read only once per
+/// request, because the end of one request is the beginning of the next.
 #[derive(Default)]
 pub(super) struct TurnClock {
     /// The latest reading of the monotonic clock.

@@ -33,7 +33,7 @@ pub fn prepare(node: &Node, request: Arguments<'_>) {
     let name = request.get(1).and_then(|name| std::str::from_utf8(name).ok());
     if let Some((function, library)) = name.and_then(|name| loaded.function(name)) {
         let running = node.lua.scripts.begin(LOAD_MS_MAX, CodeKind::Library);
-        // If the library has a fault, the call itself reports it.
+        // An error is ignored here. If the library cannot be loaded, the function call itself reports that.
         let _ = vm::with(node, |vm| vm.function(&function.name, library, &running).map(drop));
     }
 }

@@ -56,7 +56,7 @@ pub fn run_limited(
     session.select(selected);
     context.data.select(selected);
     if running.begins_again() {
-        // Returned even if the script has caught the error.
+        // The request must run again even if the script has caught the error with `pcall`.
         return Err(RunAgain::ScriptRestarts.into());
     }
     let error = result.as_ref().err().map(CommandError::to_string);
@@ -97,8 +97,8 @@ fn time_limits(node: &Node, config: &Config) -> [TimeLimit; 2] {
         },
         _ => busy,
     };
-    // Many configurations have a low `busy-reply-threshold`, because in Redis that setting ends no script. So
-    // a script that has written gets the higher of the two limits.
+    // A script that has written gets the higher of the two time limits. Many configurations have a low
+    // `busy-reply-threshold`, because in Redis that setting never stops a script.
     let rollback =
         TimeLimit { ms: config.script_rollback_threshold, ms_max, setting: "script-rollback-threshold" };
     [reading, if busy.ms == 0 || busy.ms > rollback.ms { busy } else { rollback }]

@@ -4,7 +4,7 @@
 //! other clients wait. Whenever one of holdfast's limits ends a script, its changes are rolled back. Modules
 //! in layer order, lowest first.
 
-/// The time that a script earns by touching data.
+/// The extra run time that a script is allowed in proportion to the data that it accesses.
 mod earned_time;
 /// Cuts a large reply into pieces.
 mod reply_pieces;

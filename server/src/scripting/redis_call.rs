@@ -36,8 +36,8 @@ const PUBLISHED_BYTES_MAX: usize = 512 << 20;
 /// not fit into Lua's memory.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 
-/// Scripts may take this many bytes more of the node's memory margin than new data may, because new data also
-/// need buffers for the log.
+/// The node's memory margin is the memory that it may use beyond `maxmemory`. Scripts may use this many bytes
+/// more of that margin than new data may, because new data also need buffers for the log.
 const MARGIN_BYTES: usize = 24 << 20;
 /// A script's memory outside Lua is counted in steps of this size.
 const COUNTED_BYTES: usize = 1 << 20;
@@ -52,7 +52,7 @@ const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script
 /// What the commands of a script may do.
 #[derive(Clone, Copy)]
 pub struct Permissions {
-    /// They may write.
+    /// The script's commands may write.
     pub change: bool,
     /// The script's commands may allocate memory. This is `false` if the node was out of memory when the
     /// script began, and the script lacks the flag `allow-oom`.
@@ -130,8 +130,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         }
     }
 
-    /// Lets the script use the part of the node's memory margin that the data leave free. Data that the
-    /// script removes free no memory for it, because a checkpoint may keep those data.
+    /// Limits the script's memory to the part of the node's memory margin that the data leave free. Deleting
+    /// data does not give the script more memory, because a checkpoint may still hold the deleted data.
     pub fn limit_memory(&self) {
         if self.config.maxmemory > 0 {
             // `memory_left` follows the process's `maxmemory`, which another thread may have just set to 0.
@@ -217,7 +217,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         let id = CommandId::lookup(name).ok_or("ERR Invalid command passed to redis.acl_check_cmd()")?;
         let user = &self.session.login.user;
         let subject = Call::new(id, id.spec_for(args), args).subject(self.session.database());
-        // Scripts also ask with a command's name alone.
+        // Scripts may also pass only a command's name, without its arguments.
         Ok(if subject.spec.accepts_arity(args.len()) {
             user.check(&subject).is_ok()
         } else {

@@ -147,7 +147,7 @@ pub fn list(node: &Node, context: &mut DataContext<'_, '_>, wants_texts: bool) -
     Ok(())
 }
 
-/// Makes these the stored scripts, as far as the limits allow. Slot 0 is held.
+/// Replaces the stored scripts with `texts`, as far as the limits allow. The caller must hold slot 0.
 pub fn replace(node: &Node, data: &mut LockedSlots<'_>, texts: &[&[u8]]) -> CommandResult {
     let mut wanted = BTreeMap::new();
     let mut bytes = 0;

@@ -62,7 +62,7 @@ impl Rate {
     }
 }
 
-/// The rates that INFO shows.
+/// The per-second rates that INFO shows.
 #[derive(Default, Debug)]
 pub struct Rates {
     /// Commands.
@@ -123,8 +123,8 @@ impl DurationBucket {
     }
 }
 
-/// Counters of one command (INFO commandstats). Every call adds to two of them. For a quick command these two
-/// are in the same cache line.
+/// The counters of one command (INFO commandstats). Every call adds to two counters: the total time, and the
+/// bucket for the call's duration. For a quick command these two are in the same cache line.
 #[derive(Default, Debug)]
 #[repr(align(64))]
 pub struct CommandStats {
@@ -268,8 +268,8 @@ pub struct Stats {
     last_rollback_ms: Counter,
     /// Elements in flight that have returned to their lists.
     pub redelivered_elements: Counter,
-    /// Elements that count as received because each of the last clients that popped them has reset its
-    /// connection.
+    /// Popped elements that are no longer redelivered, because each of the last clients that popped them has
+    /// reset its connection. These elements count as received.
     pub reset_elements: Counter,
     /// Keys that were evicted because memory was needed.
     pub evicted_keys: Counter,

@@ -73,7 +73,7 @@ pub struct Options {
     pub slots: Vec<SlotId>,
 }
 
-/// What some commands have cost together.
+/// The total cost of a number of commands.
 #[derive(Clone, Copy, Default)]
 pub struct Total {
     /// How long they ran.
@@ -118,15 +118,15 @@ pub struct Search {
     pub began: Clocks,
     /// The clocks when the search ended, or `None` while it runs.
     pub ended: Option<Clocks>,
-    /// The commands of all slots.
+    /// The total cost of the commands in all slots.
     pub all: Total,
-    /// The commands of the selected slots.
+    /// The total cost of the commands in the selected slots.
     pub selected: Total,
-    /// The sampled commands of the selected slots.
+    /// The total cost of the sampled commands in the selected slots.
     pub sampled: Total,
-    /// Keys by nanoseconds.
+    /// The keys, ranked by the time that their commands took.
     pub by_time: Ranking,
-    /// Keys by bytes.
+    /// The keys, ranked by the bytes of their commands' requests and replies.
     pub by_bytes: Ranking,
     rng: fastrand::Rng,
 }

@@ -86,7 +86,7 @@ pub enum CommandError {
     /// The request cannot run yet. Its changes are rolled back and it is run again, so no client sees this
     /// error.
     RunAgain(RunAgain),
-    /// The command exceeds a limit that Redis does not have. Holds the complete error text.
+    /// The command exceeds a limit that holdfast has and Redis does not. Holds the complete error text.
     OwnLimit(Cow<'static, str>),
     /// A transaction or script hit a limit midway and must be rolled back. Holds the complete error text.
     Aborted(Box<str>),

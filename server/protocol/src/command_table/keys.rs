@@ -36,7 +36,7 @@ const MIGRATE: &str = "migrate";
 
 /// The keys of MIGRATE. It has one key. If that argument is empty, the keys follow after the option KEYS.
 fn migrated(arguments: Arguments<'_>) -> Option<IndexRange> {
-    /// Index of the first option. Host, port, key, database and timeout stand before it.
+    /// Index of MIGRATE's first option. The host, port, key, database and timeout come before the options.
     const OPTIONS: usize = 6;
     let is = |index: usize, word: &str| arguments[index].eq_ignore_ascii_case(word.as_bytes());
     let mut index = OPTIONS;
@@ -103,7 +103,8 @@ impl Iterator for KeyIndexes<'_> {
     }
 }
 
-/// If `spec` describes a command within the command: the index at which it begins, and its arguments.
+/// If `spec` describes a command that is nested in another one, as in HF.FENCED, returns the index at which
+/// the inner command begins, and the inner command's arguments.
 pub fn command_within<'a>(spec: &KeySpec, arguments: Arguments<'a>) -> Option<(usize, Arguments<'a>)> {
     let Begin::Index(index) = spec.begin else { return None };
     let start = usize::try_from(index).ok().filter(|_| spec.find == Find::Command)?;

@@ -87,7 +87,7 @@ pub enum Find {
         /// the first half, 3 means the first third, and 0 and 1 mean all of them.
         limit: i32,
     },
-    /// As many keys as an argument says.
+    /// One argument gives the number of keys, like `numkeys` in EVAL.
     KeyNum {
         /// The argument with the number of keys, counted from the beginning of the search.
         number: i32,

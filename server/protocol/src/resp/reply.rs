@@ -14,7 +14,7 @@ pub enum Protocol {
     /// The protocol of a client that has not chosen one.
     #[default]
     Resp2,
-    /// Has types of its own for maps, sets, doubles, nulls and pushes.
+    /// RESP3, which has its own types for maps, sets, doubles, nulls and pushes.
     Resp3,
 }
 
@@ -58,7 +58,7 @@ impl<'a> ReplyWriter<'a> {
         Self { bytes_max, room_bytes, ..self }
     }
 
-    /// A writer to the same output that leaves nothing out.
+    /// Returns a writer that appends to the same output, but ignores the output limit.
     pub fn without_limit(&mut self) -> ReplyWriter<'_> {
         ReplyWriter::new(self.out, self.protocol)
     }

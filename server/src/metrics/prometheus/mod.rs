@@ -31,12 +31,12 @@ const ERROR_CODES: &str = "ASK BUSY BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSLOT ERR 
 /// The data available for a scrape.
 #[derive(Clone, Copy)]
 pub enum Source<'n> {
-    /// Nothing yet.
+    /// No data are available yet, because the node is still loading.
     Loading,
     /// The node does not report its stats, as when its disk hangs. The state of its bus can be read without a
     /// lock.
     Hanging(&'n Node),
-    /// Everything.
+    /// The node runs normally, so all of its stats are available.
     Node(&'n Node),
 }
 
@@ -346,7 +346,7 @@ fn place(all: &mut Families, view: &View, write_ack: WriteAck) {
     .set(&[("shard", &shard)], shard_config.unclean_epoch.0);
 }
 
-/// What a master knows of its replicas.
+/// Adds a master's metrics about its replicas, and about what delays its writes.
 fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteAck) {
     let sync = cluster.sync_state();
     let waits = all
@@ -365,7 +365,7 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
         "holdfast_slow_writes_ratio",
         "Share of the last 20 s in which writes waited for this cause; 0 unless writes count as slow",
     );
-    // Every replica has the same name as a culprit, so any node id will do.
+    // The label for `Culprit::Replica` is the same for every replica, so any node id will do here.
     let culprits = [
         Culprit::OwnProcess,
         Culprit::OwnDisk,

@@ -14,7 +14,8 @@ use crate::platform;
 const CHECK_AGAIN_MS: (u64, u64) = (1, 50);
 
 impl Connection {
-    /// Whether the client has an uncommitted request, and the backlog is too large for more.
+    /// Whether the client must pause: it has a request that is not committed yet, and the replicas are too
+    /// far behind for further requests.
     #[inline]
     pub(super) fn is_ahead_of_replicas(&self) -> bool {
         let Some(cluster) = &self.worker.node.cluster else { return false };

@@ -18,7 +18,8 @@ use crate::platform::sabotage::{self, Switch};
 use crate::request::reply_gate::Output;
 use crate::{delivery, platform};
 
-/// Pause after a pop could not be undone, as during CLIENT PAUSE or a long script.
+/// How long to wait before retrying, when a pop could not be undone. That happens during CLIENT PAUSE or a
+/// long script.
 const AGAIN_MS: u64 = 20;
 
 impl Connection {
@@ -58,7 +59,8 @@ impl Connection {
 
     /// Puts the answer in the output. Returns whether the answer contains a pop that can be undone.
     fn reply(&self, answer: &Answer, waiting: &BlockedRequest) -> io::Result<bool> {
-        // Checked here once. The gate itself notices later truncations of the log.
+        // Check once here that the answer's records are still in the log. If the log is truncated later, the
+        // reply gate notices that itself.
         if self.worker.node.store.log().positions().has_dropped(answer.point) {
             return Err(disconnected());
         }

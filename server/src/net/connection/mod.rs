@@ -42,17 +42,18 @@ mod back_pressure;
 mod blocked;
 /// Sends the psync stream to a psync replica.
 mod psync;
-/// Moves what a session observes: WATCH, CLIENT TRACKING and MONITOR.
+/// Moves a session's WATCH, CLIENT TRACKING and MONITOR state to the next master.
 mod observations;
 /// A session that moves between the members of a replica set.
 mod moving;
 
 use unread::Unread;
 
-/// Room for each read while an incomplete request is waiting for its end, bytes; as in Redis
-/// (PROTO_IOBUF_LEN).
+/// How many bytes of buffer space each read gets while an incomplete request is buffered. The value is
+/// Redis's `PROTO_IOBUF_LEN`.
 const READ_BYTES: usize = 16 * 1024;
-/// Room for each read otherwise, bytes: the size of the worker's shared buffer.
+/// The size of the worker's shared read buffer, in bytes. A connection reads into that buffer when it has no
+/// incomplete request.
 const SHARED_BYTES: usize = 64 * 1024;
 /// A connection with more unsent output than this runs no more commands until some of it was sent.
 const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
@@ -175,6 +176,7 @@ struct Connection {
     input_is_over: bool,
     /// The end of the input was read.
     has_closed_its_side: bool,
+    /// Whether messages from other clients must wait, so that they do not overtake a reply that is held back.
     /// See [`LaterReply::is_held`].
     holds_mail: bool,
 }
@@ -183,7 +185,7 @@ struct Connection {
 enum Event {
     Read(usize),
     Woken,
-    /// There is no input, and the session is to leave this node.
+    /// There is no input, and the session must move to the next master.
     Recalled,
 }
 
@@ -193,13 +195,14 @@ enum Then {
     Read,
     /// The connection is closed once its output is sent.
     Close,
-    /// The session leaves this node.
+    /// The session moves from this node to the next master.
     Leave,
 }
 
 impl Connection {
     async fn run(&mut self) -> io::Result<Option<Box<Carried>>> {
-        // Bytes that were run since the worker's other clients had their turn.
+        // The bytes of requests that this connection has run since it last yielded to the worker's other
+        // clients.
         let mut bytes_run = 0;
         self.widen_after_login();
         if !self.unread.is_empty() {
@@ -514,7 +517,8 @@ enum StopReason {
     EndOfTurn,
     /// No more requests are run until some output has been sent.
     OutputIsFull,
-    /// The client subscribes to a message that it has just published, and must get it before the next reply.
+    /// The client has just published a message on a channel to which it is subscribed itself. The client must
+    /// get that message before its next reply.
     OwnMessage,
     /// The reply comes later. With `Some(length)` in bytes, the request stays in the input until the reply is
     /// ready, and may run again on another master. With `None` the request is already consumed.

@@ -21,7 +21,7 @@ use crate::node::{Node, permission};
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
-/// In the order of their numbers in [`MovedSession::reply_mode`].
+/// The reply modes, in the order of their numbers in [`MovedSession::reply_mode`].
 const REPLY_MODES: [ReplyMode; 4] = [ReplyMode::On, ReplyMode::Off, ReplyMode::SkipNext, ReplyMode::Skip];
 /// Polling interval, in ms, while messages or replies wait for the log.
 const CHECK_PERIOD_MS: u64 = 1;

@@ -14,7 +14,7 @@ use crate::client::tracking::{Caching, Tracker, TrackingMode};
 use crate::node::Node;
 use crate::platform;
 
-/// In the order of their numbers in [`MovedTracking::mode`].
+/// The tracking modes, in the order of their numbers in [`MovedTracking::mode`].
 const MODES: [TrackingMode; 4] =
     [TrackingMode::Read, TrackingMode::OptIn, TrackingMode::OptOut, TrackingMode::Broadcast];
 /// How long a session waits for its REDIRECT target to arrive, and how often it checks, ms.
@@ -22,8 +22,8 @@ const REDIRECT_MS_MAX: u64 = 5000;
 const CHECK_PERIOD_MS: u64 = 1;
 
 /// Ends the session's tracking and MONITOR on this node, and returns its WATCH, tracking and MONITOR state.
-/// Read the flag of the watched keys only after this call. Returns `None` if the session's REDIRECT target
-/// does not move.
+/// The caller must check whether a watched key has changed only after this call. Returns `None` if the client
+/// to which the session redirects its invalidations (REDIRECT) does not move to the next master.
 pub(super) fn take(node: &Node, session: &mut Session) -> Option<MovedObservations> {
     let info = session.info.clone();
     let watched = session.watching.keys.iter().map(|(database, key)| {
@@ -74,8 +74,8 @@ pub(super) async fn resume(
         info.is_monitor.store(true, Relaxed);
     }
     if observed.is_redirect_target {
-        // This client is the REDIRECT target of another client, which may never arrive. So invalidate
-        // everything.
+        // This client receives the invalidations of another client (REDIRECT), and that other client may
+        // never arrive on this master. So invalidate all cached keys.
         let client = info.clone();
         let redirect = Some(info.clone());
         let users = node.users.clone();

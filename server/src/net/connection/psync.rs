@@ -24,10 +24,12 @@ use crate::psync::{PsyncStream, make_file, safe_lsn};
 
 /// Polling interval while the log has nothing new.
 const IDLE_MS: u64 = 10;
-/// A psync replica's position is logged after this time, or after this many bytes of the stream.
+/// The position that a psync replica has reached is written to the log after this time, or after this many
+/// bytes of the stream.
 const NOTE_MS: u64 = 10_000;
 const NOTE_BYTES: u64 = 16 << 20;
-/// Most positions remembered until the psync replica reaches them.
+/// Maximum number of positions that are remembered because they were sent, but not yet acknowledged by the
+/// psync replica.
 const SENT_MAX: usize = 4096;
 
 /// The state of a psync connection.
@@ -37,7 +39,8 @@ struct PsyncConnection<'c> {
     psync_replica: PsyncReplica,
     /// Positions that were sent, and that the psync replica has not reached yet.
     sent: VecDeque<Place>,
-    /// The log's reply period when the connection began. Nothing more is sent once the reply period changes.
+    /// The log's reply period when the connection began. The period changes when the log is truncated, for
+    /// example, and nothing more is sent after that.
     reply_period: u64,
 }
 
@@ -106,12 +109,14 @@ impl PsyncConnection<'_> {
         }
     }
 
-    /// Refuses with LOADING, after which a psync replica retries whatever the text says.
+    /// Refuses the request with a LOADING error. A psync replica retries after that error, regardless of the
+    /// error's text.
     async fn refuse(&mut self, why: &str) -> io::Result<()> {
         self.send(format!("-LOADING There is no copy now: {why}\r\n").as_bytes()).await
     }
 
-    /// Makes and sends the file. Returns the stream that follows it, if the client wants one.
+    /// Creates and sends the RDB file. Returns the replication stream that follows the file, if the client
+    /// wants one.
     async fn send_file(&mut self) -> io::Result<Option<PsyncStream>> {
         let node = self.node.clone();
         let options = self.connection.session.transfers.psync_replica.clone();

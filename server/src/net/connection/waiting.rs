@@ -16,8 +16,8 @@ use crate::net::worker::Worker;
 use crate::platform;
 use crate::request::reply_gate::Output;
 
-/// A client that sends no more (it closed its side, or is being disconnected) must take some of its last
-/// output within this time.
+/// A client from which nothing more is read must accept some of its remaining output within this time. Such a
+/// client has closed its side of the connection, or is being disconnected.
 const LAST_OUTPUT_TIMEOUT_MS: u64 = 5000;
 /// A client that closes its side within this many ms of a pop may still be reading, as `nc` is. One that does
 /// so later has given up waiting.
@@ -41,10 +41,12 @@ impl Connection {
         }
     }
 
-    /// Whether a client that closes its side now has given up on a request that has been retried since
-    /// `since_ms`. A client that closed its side earlier has not given up: it may still be reading replies,
-    /// and the wait is bounded. Neither has a client that closes its side right after the request, as `nc`
-    /// does, and only waits for a script.
+    /// Whether the retries of a request should end because the client has just closed its side of the
+    /// connection. The request has been retried since `since_ms`. The retries continue in two cases:
+    ///
+    /// * The client closed its side earlier. It may still be reading replies, and the wait is bounded.
+    /// * The client closes its side right after the request, as `nc` does, and the request only waits for a
+    ///   script.
     pub(super) fn does_close_end_retries(&self, since_ms: u64) -> bool {
         let is_early = platform::monotonic_ms() - since_ms < HALF_CLOSE_MS
             && self.session.retry.deadline_ms.is_some()

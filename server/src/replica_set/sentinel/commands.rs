@@ -68,7 +68,8 @@ pub struct Client {
     proof: Proof,
     /// Kept outside the session, because a user's channel permissions do not apply to Sentinel events.
     subscriptions: Subscriptions,
-    /// The client has asked for the replica set under its second name, which [`Topology::for_readers`] uses.
+    /// The client has asked for the replica set by the name `<name>-replicas`, because it wants to read from
+    /// replicas; see [`Topology::for_readers`].
     is_reader: bool,
 }
 
@@ -333,7 +334,7 @@ impl Client {
                 reply.array(replies.len());
                 replies.iter().for_each(|replies| replies.master(reply));
             }
-            // Clients compare this text.
+            // Do not change this text, because clients match it.
             (_, None) => return Err(CommandError::text("ERR No such master with that name")),
             (b"master", Some(replies)) => replies.master(reply),
             (b"replicas" | b"slaves", Some(replies)) => replies.replicas(reply),

@@ -124,7 +124,8 @@ impl Topology {
         }
     }
 
-    /// The replica set under its second name, for clients that want to read from a replica itself.
+    /// The replica set as it is shown under the name `<name>-replicas`. Clients use that name to read from
+    /// the replicas directly, instead of being forwarded to the master.
     pub fn for_readers(&self) -> Self {
         let replicas = self
             .replicas

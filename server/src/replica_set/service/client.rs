@@ -141,7 +141,8 @@ async fn find_master(
     }
 }
 
-/// Forwards the client's bytes and the master's. Returns the session if it was recalled and has come back.
+/// Forwards bytes in both directions between the client and the master. Returns the session's state if the
+/// master has returned it for a handover.
 async fn forward(
     worker: &Worker,
     input: &mut FromClient,
@@ -222,7 +223,8 @@ struct Requests<'a> {
 }
 
 impl Requests<'_> {
-    /// Forwards the client's input as far as the master's credit allows. Ready when the client was killed.
+    /// Forwards as much of the client's input as the master's flow control allows. Returns `Ready` when the
+    /// client was killed.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let channel = self.channel;
         let client = &self.channel.client;
@@ -258,8 +260,9 @@ impl Requests<'_> {
             if !shared.is_empty() {
                 let is_next = !channel.awaits_reply.replace(true);
                 channel.asks_to_kill.set(KillTarget::of_input(&shared).filter(|_| is_next));
-                // Send the confirmed tickets before the request, so that the request's pop can delete their
-                // elements in the same record.
+                // Before sending the request, tell the master which earlier pops the client has confirmed. If
+                // the request pops again, the master can then delete the confirmed elements in the same log
+                // record.
                 for ticket in Deliveries::take_confirmed(client) {
                     channel.send_value(Kind::Fate, &(Fate::Received, ticket));
                 }

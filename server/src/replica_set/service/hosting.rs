@@ -92,7 +92,8 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
         (Kind::Probe, Some(channel)) => channel.on_probe(),
         (Kind::End | Kind::Recall | Kind::Close | Kind::Stopping | Kind::Closing | Kind::Probe, None) => {}
         (Kind::LoadedScript | Kind::EvaluatedScript, _) => {
-            // An earlier SCRIPT FLUSH in the log must not remove this script later.
+            // Load the stored scripts from the log first. Otherwise an earlier SCRIPT FLUSH in the log could
+            // remove this script later.
             scripting::stored::refresh(node);
             match message.kind {
                 Kind::LoadedScript => node.lua.scripts.keep_loaded(Sha::of(message.body), message.body),

@@ -147,7 +147,8 @@ impl Links {
                     }
                 }
             }
-            // Each client that uses the link, or waits for it, has a reference.
+            // Each client that uses the link, or waits for it, holds a reference to it. So a count of 1 means
+            // that the link has no clients.
             if Rc::strong_count(old) == 1 {
                 // Wait, so that the link's last messages can be sent.
                 return platform::sleep_ms(CHECK_PERIOD_MS).await;
@@ -227,7 +228,7 @@ impl Links {
     }
 }
 
-/// Shows that this worker runs its tasks, and so serves its links and clients.
+/// Periodically records that this worker is running its tasks, and so is serving its links and clients.
 async fn beat(node: Arc<Node>) {
     let beats = &node.service.worker_beats;
     let worker = beats.add(platform::monotonic_ms());

@@ -191,7 +191,8 @@ fn change_target(
             return disconnect(node, |of| of <= epoch);
         }
         (_, ServiceTarget::Waiting) if shard.electing => return disconnect(node, |of| of <= epoch),
-        // A successor that has just started again may still count as silent. Sessions wait for it.
+        // Disconnect only the sessions of this epoch. The others wait for the next master, which may still
+        // count as unresponsive if it has just restarted.
         (_, ServiceTarget::Waiting) => disconnect(node, |of| of == epoch),
         _ if shard.master != node.store.node_id() => arrivals.follow(epoch),
         (ServiceTarget::To(predecessor, _), _)
@@ -214,7 +215,7 @@ fn change_target(
     }
 }
 
-/// Disconnects the clients whose session epoch satisfies `is_over`.
+/// Disconnects each client whose session is bound to the master of an epoch for which `is_over` returns true.
 fn disconnect(node: &Node, is_over: impl Fn(Epoch) -> bool) {
     let clients = node.clients.all();
     clients
@@ -223,7 +224,8 @@ fn disconnect(node: &Node, is_over: impl Fn(Epoch) -> bool) {
         .for_each(|client| client.kill());
 }
 
-/// Recalls the sessions of this member's own sockets whose epoch satisfies `is_over`.
+/// Moves sessions to the next master. This applies to the clients that are connected directly to this member,
+/// and whose session is bound to an epoch for which `is_over` returns true.
 fn recall_own(node: &Node, is_over: impl Fn(Epoch) -> bool) {
     let clients = node.clients.all();
     clients.iter().filter(|client| client.socket.get().is_some()).for_each(|client| client.recall(&is_over));

@@ -50,8 +50,8 @@ pub struct ReplyGate {
     sender: RefCell<BatchSender>,
     /// The connections whose output is sent in this turn. Empty between turns.
     due: RefCell<Vec<Rc<Outlet>>>,
-    /// Set while messages of this worker's clients may be in the node's queue. The next turn writes the log
-    /// up to this LSN.
+    /// Set while messages that this worker's clients have published may still wait in the node's queue. The
+    /// next [`Self::flush`] writes the log up to this LSN.
     messages_lsn: Cell<Option<Lsn>>,
     submitted: RefCell<Vec<Rc<Outlet>>>,
     held_outlets: RefCell<BinaryHeap<Reverse<HeldOutlet>>>,
@@ -238,7 +238,8 @@ impl ReplyGate {
         self.remote_bytes.take()
     }
 
-    /// Counts a write to the log as a wait if it blocks, as it does while a slow disk finishes a segment.
+    /// Runs a write to the log. If the write blocks, for example while a slow disk finishes a segment, its
+    /// duration is counted as time that replies have waited.
     fn timed<R>(&self, write: impl FnOnce() -> R) -> R {
         const BLOCKED_NS_MIN: u64 = 10_000_000;
         let began_ns = monotonic_ns();

@@ -71,15 +71,16 @@ pub struct Output {
     /// The LSN that the client's newly published messages must wait for. It covers the messages since the
     /// output was last submitted.
     pub messages_lsn: Option<Lsn>,
-    /// Whether the client subscribes to a message that its last request has published.
+    /// Whether the client's last request has published a message on a channel to which the client itself is
+    /// subscribed.
     pub awaits_own_message: bool,
     /// The pops that are undone if the connection ends now, each with the position at which its reply begins.
     pops: VecDeque<(Position, Pop)>,
     /// A released reply with popped elements is waiting until the member that forwards the client shows that
     /// it is alive.
     pub awaits_member: bool,
-    /// The end position of each unsent reply with elements in flight. Their tickets are in the client's
-    /// receipts.
+    /// The end position of each unsent reply that contains popped elements whose receipt must be confirmed.
+    /// The tickets that identify these elements are kept in the client's receipts.
     ticket_ends: VecDeque<Position>,
     /// The time of the newest pop whose reply is unsent (wall clock, ms), or 0 if the client was blocked.
     popped_at_ms: u64,
@@ -336,7 +337,7 @@ pub struct Outlet {
 }
 
 impl Outlet {
-    /// An outlet without output.
+    /// Creates an outlet whose output is empty.
     pub fn new(stream: ToClient, info: Arc<ClientInfo>) -> Rc<Self> {
         let is_remote = matches!(stream, ToClient::Forwarded(_)) || !info.is_on_this_machine();
         Rc::new(Self { stream, info, output: RefCell::default(), is_remote })

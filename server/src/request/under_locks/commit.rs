@@ -21,7 +21,7 @@ use crate::request::scratch::Turn;
 pub(super) enum Committed {
     /// The request has a reply, now or later.
     Answered(Answered),
-    /// The request found nothing to take, and its client is queued.
+    /// A blocking command found no data, so its client was queued to wait for data.
     Blocked(Box<BlockedRequest>),
 }
 
@@ -84,8 +84,8 @@ impl Run<'_> {
         Ok(Committed::Answered(Answered { next, reply, point, keys_lsn, waits_for_disk, as_master }))
     }
 
-    /// Queues a client that has found nothing to take. This must not happen earlier, while the request may
-    /// still have to run again.
+    /// Queues a client whose blocking command has found no data. This must not happen before the commit,
+    /// because until then the request may still have to run again.
     #[inline(always)]
     fn queue_if_blocked(
         &mut self,

@@ -91,7 +91,8 @@ impl<'r> Run<'r> {
     fn prepare(&mut self, data: &mut LockedSlots<'r>, start: usize) -> Result<usize, Stop> {
         data.select(self.session.database());
         let output_bytes_max = match &self.turn.partitioned {
-            // Another node asks for a part of a partitioned sorted set. No client sees events of those keys.
+            // The request comes from another node, and is for a part of a partitioned sorted set. Clients get
+            // no events for the keys of such parts.
             Some(sets) if self.session.database() == DatabaseId::PARTS => {
                 start + sets.check_parts(data, &self.request.call)?
             }

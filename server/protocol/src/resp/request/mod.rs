@@ -124,7 +124,8 @@ impl RequestParser {
         }
         batch.fill(bytes, limits);
         if !batch.is_empty() {
-            // A part of the first request's first line may have been searched before the rest arrived.
+            // Reset the search for a line end: a part of the first request's first line may have been
+            // searched before the rest arrived.
             self.searched = 0;
             self.clear_arguments();
         }
