@@ -158,7 +158,10 @@ impl Scenario {
         for machine in 0..3 {
             testbed.run_documented_commands("Start, on each machine", machine).expect("started");
             for port in [7000, 7001] {
-                wait_for_status(NodeLocation { machine, port }, "empty, and waiting for a cluster");
+                wait_for_status(
+                    NodeLocation { machine, port },
+                    "this node is empty, and waiting for a cluster",
+                );
             }
         }
         testbed.run_documented_commands("Form, once", 0).expect("formed");
