@@ -23,7 +23,7 @@ use holdfast_server::platform::time::utc;
 use crate::client::login::Login;
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::NodeClient;
-use crate::client::servers::{connect_for_writes, masters};
+use crate::client::servers::{Masters, connect_for_writes};
 use crate::print::human_bytes;
 use crate::wait::wait_until;
 
@@ -259,8 +259,8 @@ impl ArchiveOptions {
         if asked.is_some() {
             let mut reached = Vec::new();
             let mut troubles = Vec::new();
-            for (host, port) in masters(&address, login)?.0 {
-                match NodeClient::connect(&host, port, login) {
+            for connected in Masters::ask(&address, login)?.connect(login) {
+                match connected {
                     Ok(master) => reached.push(master),
                     Err(error) => troubles.push(error.to_string()),
                 }

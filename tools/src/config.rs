@@ -98,10 +98,9 @@ fn ask_all(
     first: impl Fn(&mut NodeClient) -> Result<()> + Sync,
 ) -> Result<(Members, Vec<String>)> {
     let mut entry = node.connect()?;
-    if !entry.is_in_cluster_mode()? {
+    let Some(lines) = entry.members()? else {
         return Ok(([(entry.address.clone(), settings_of(&mut entry)?)].into(), Vec::new()));
-    }
-    let lines = entry.cluster_nodes()?;
+    };
     let distance = entry.distance_to_tls(&lines)?;
     let ask = |line: &NodeLine| {
         let mut member = NodeClient::connect(&line.host, line.port.wrapping_add(distance), &node.login)?;

@@ -18,7 +18,7 @@ use holdfast_server::platform::time::utc;
 use crate::archives::{KeyOption, Position, bring_up_to_date};
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::NodeClient;
-use crate::client::servers::masters;
+use crate::client::servers::Masters;
 use crate::print::print_line;
 
 /// Length of the CLIENT PAUSE, so that writes resume even if this program dies.
@@ -45,11 +45,9 @@ pub struct RestorePointArguments {
 
 /// Connects to all masters with slots.
 pub(crate) fn connect_to_masters(node: &NamedNode) -> Result<Vec<NodeClient>> {
-    let login = &node.login;
-    let node = node.data_address()?;
-    let all = masters(&node, login)?.0;
-    ensure!(!all.is_empty(), "{node} knows no master with slots");
-    all.iter().map(|(host, port)| NodeClient::connect(host, *port, login)).collect()
+    let masters = Masters::ask(&node.data_address()?, &node.login)?;
+    ensure!(!masters.addresses.is_empty(), "{} knows no master with slots", masters.asked);
+    masters.connect(&node.login).collect()
 }
 
 /// Returns connections to the masters, the first master's reply to HF.ARCHIVE POSITION, and the masters'

@@ -43,7 +43,7 @@ enum Link {
 
 impl Link {
     fn connect(servers: &Servers, database: i64) -> Result<Self> {
-        let (address, _) = &servers.masters()?;
+        let address = &servers.masters()?.asked;
         let login = &servers.login;
         let mut node = connect_for_writes(address, login)?;
         let cannot = || {
@@ -196,8 +196,9 @@ impl<'s> Target<'s> {
 
     /// Runs `work` with a connection to each master that owns slots, and again after a failover.
     pub(crate) fn with_masters<T>(&self, mut work: impl FnMut(Vec<NodeClient>) -> Result<T>) -> Result<T> {
-        let connect = |(host, port): &(String, u16)| NodeClient::connect(host, *port, &self.servers.login);
-        through_failovers(|| work(self.servers.masters()?.1.iter().map(connect).collect::<Result<_>>()?))
+        through_failovers(|| {
+            work(self.servers.masters()?.connect(&self.servers.login).collect::<Result<_>>()?)
+        })
     }
 }
 

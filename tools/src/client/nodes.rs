@@ -205,6 +205,11 @@ impl NodeClient {
         }
     }
 
+    /// As [`Self::cluster_nodes`], or `None` if this port answers as a lone node.
+    pub(crate) fn members(&mut self) -> Result<Option<Vec<NodeLine>>> {
+        self.is_in_cluster_mode()?.then(|| self.cluster_nodes()).transpose()
+    }
+
     /// All nodes of the cluster as this node knows them, with addresses that suit this connection's TLS mode.
     pub fn cluster_nodes(&mut self) -> Result<Vec<NodeLine>> {
         let mut nodes = parse_nodes(&self.call::<String>(&["CLUSTER", "NODES"])?);

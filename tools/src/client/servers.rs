@@ -62,15 +62,31 @@ pub(super) fn parse_keyspace(fields: Fields) -> BTreeMap<u64, BTreeMap<String, u
     fields.into_iter().filter_map(database).collect()
 }
 
-/// The addresses of all nodes that hold keys: the lone node itself, or the masters of its cluster. Also
-/// returns whether it is a cluster.
-pub(crate) fn masters(address: &str, login: &Login) -> Result<(Vec<(String, u16)>, bool)> {
-    let mut node = NodeClient::at(address, login)?;
-    if !node.is_in_cluster_mode()? {
-        return Ok((vec![parse_address(address)?], false));
+/// The nodes that hold keys, as one server knows them. They may have failed, and may not cover all slots.
+pub(crate) struct Masters {
+    /// The address of the server that was asked.
+    pub asked: String,
+    /// The masters with slots, or the lone node itself.
+    pub addresses: Vec<(String, u16)>,
+    /// All nodes of the cluster or the replica set. `None` for a lone node.
+    pub members: Option<Vec<NodeLine>>,
+}
+
+impl Masters {
+    pub fn ask(address: &str, login: &Login) -> Result<Self> {
+        let members = NodeClient::at(address, login)?.members()?;
+        let as_master = |node: &NodeLine| (!node.slots.is_empty()).then(|| (node.host.clone(), node.port));
+        let addresses = match &members {
+            Some(nodes) => nodes.iter().filter_map(as_master).collect(),
+            None => vec![parse_address(address)?],
+        };
+        Ok(Self { asked: address.to_owned(), addresses, members })
     }
-    let masters = node.cluster_nodes()?.into_iter().filter(|node| !node.slots.is_empty());
-    Ok((masters.map(|node| (node.host, node.port)).collect(), true))
+
+    /// Connects to one master after the other, as the iterator advances.
+    pub fn connect(&self, login: &Login) -> impl Iterator<Item = Result<NodeClient>> {
+        self.addresses.iter().map(|(host, port)| NodeClient::connect(host, *port, login))
+    }
 }
 
 /// Connects to `address`. If that is the own port of a replica set's member, connects to the master instead,
@@ -80,7 +96,7 @@ pub(crate) fn connect_for_writes(address: &str, login: &Login) -> Result<NodeCli
     if node.replica_set()?.is_none() {
         return Ok(node);
     }
-    let (host, port) = masters(address, login)?.0.pop().with_context(|| {
+    let (host, port) = Masters::ask(address, login)?.addresses.pop().with_context(|| {
         format!("the replica set of {address} has no master: first run holdfast cluster create")
     })?;
     NodeClient::connect(&host, port, login)
@@ -130,8 +146,7 @@ impl Servers {
             let mut own = named.at_own_port(&this.login).ok()?;
             // If the connection goes through a tunnel to a `service-port`, the member's own address may lead
             // to a different server from here, so compare the run ids.
-            let is_member = run_id(&mut own)? == process && own.is_in_cluster_mode().ok()?;
-            is_member.then(|| own.cluster_nodes().ok())?
+            if run_id(&mut own)? == process { own.members().ok()? } else { None }
         };
         let members = members().unwrap_or_default();
         this.known.lock().extend(members.iter().map(NodeLine::address));
@@ -189,14 +204,12 @@ impl Servers {
         })
     }
 
-    /// The first server that answers, and the masters that it knows. Those masters may have failed, and may
-    /// not cover all slots.
-    pub fn masters(&self) -> Result<(String, Vec<(String, u16)>)> {
+    /// The masters as the first server that answers knows them.
+    pub fn masters(&self) -> Result<Masters> {
         self.ask_any(|address| {
-            let all = masters(address, &self.login)?;
-            let mut node = self.connect(address)?;
-            let members = if all.1 { node.cluster_nodes()? } else { Vec::new() };
-            Ok(((address.to_owned(), all.0), members.iter().map(NodeLine::address).collect()))
+            let masters = Masters::ask(address, &self.login)?;
+            let members = masters.members.iter().flatten().map(NodeLine::address).collect();
+            Ok((masters, members))
         })
     }
 
@@ -239,7 +252,7 @@ impl Servers {
             return alone(address_text(&host, port));
         }
         let mut node = NodeClient::connect_within(LOOK_TIMEOUT, &host, port, &self.login)?;
-        if !node.is_in_cluster_mode()? {
+        let Some(nodes) = node.members()? else {
             if let Some(own_port) = node.port_behind_sentinel()?.filter(|own| *own != port) {
                 return self.ask(&address_text(&host, own_port));
             }
@@ -247,8 +260,7 @@ impl Servers {
             let master =
                 info.get("master_host").zip(info.get("master_port").and_then(|port| port.parse().ok()));
             return alone(master.map_or(address.to_owned(), |(host, port)| address_text(host, port)));
-        }
-        let nodes = node.cluster_nodes()?;
+        };
         let mut masters: Vec<_> = nodes.iter().map(|node| (node.slot_numbers(), node)).collect();
         masters.retain(|(slots, _)| !slots.is_empty());
         masters.sort_by_key(|(slots, _)| slots[0]);

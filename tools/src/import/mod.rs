@@ -61,7 +61,7 @@ use crate::client::login::{Login, SourceLogin};
 use crate::client::nodes::NodeClient;
 use crate::client::partitioned::{Outcome, copy_parts};
 use crate::client::retry::through_failovers;
-use crate::client::servers::{Servers, masters};
+use crate::client::servers::{Masters, Servers};
 use crate::print::{counted, print_line};
 use copy::{Copier, Counts};
 use follow::Follow;
@@ -228,11 +228,12 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     let to = &to_servers.first()?;
     let from_login = &from_servers.login;
     let to_login = &to_servers.login;
-    let (sources, is_from_cluster) = masters(from, from_login)?;
-    ensure!(!sources.is_empty(), "{from} knows no master with slots: name a member that has data");
-    let (_, is_to_cluster) = masters(to, to_login)?;
-    let from_processes = processes(&sources, from_login)?;
-    let to_processes = through_failovers(|| processes(&to_servers.masters()?.1, to_login))?;
+    let sources = Masters::ask(from, from_login)?;
+    let is_from_cluster = sources.members.is_some();
+    ensure!(!sources.addresses.is_empty(), "{from} knows no master with slots: name a member that has data");
+    let is_to_cluster = Masters::ask(to, to_login)?.members.is_some();
+    let from_processes = processes(&sources.addresses, from_login)?;
+    let to_processes = through_failovers(|| processes(&to_servers.masters()?.addresses, to_login))?;
     ensure!(
         from_processes.is_disjoint(&to_processes),
         "{from} and {to} are the same node or cluster: nothing was changed"
@@ -243,7 +244,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     let mut libraries = BTreeMap::new();
     let mut definitions = BTreeSet::new();
     let mut problems = Vec::new();
-    for (host, port) in sources {
+    for (host, port) in sources.addresses {
         let mut node = NodeClient::connect(&host, port, from_login)?;
         let changes_before = writes_of(&mut node);
         // A node that is started alone on a member's data directory reports itself as a replica without a

@@ -47,7 +47,7 @@ pub(super) struct Queues(pub BTreeMap<(DatabaseId, Vec<u8>), Queue>);
 
 /// The target's `at-least-once-keys`.
 pub(super) fn patterns_of(servers: &Servers) -> Result<Vec<String>> {
-    let mut node = servers.connect(&servers.masters()?.0)?;
+    let mut node = servers.connect(&servers.masters()?.asked)?;
     match node.call::<BTreeMap<String, String>>(&["CONFIG", "GET", "at-least-once-keys"]) {
         Err(error) if Failure::of(&error).has_code(&["NOPERM"]) => {
             print_line(

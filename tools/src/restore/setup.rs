@@ -103,7 +103,7 @@ impl Users<'_> {
         }
         // The logged-in user comes last, because its old rules may forbid the other changes.
         old.sort_by_key(|(name, _)| name == target.login.user.as_deref().unwrap_or("default"));
-        let mut node = target.connect(&target.masters()?.0)?;
+        let mut node = target.connect(&target.masters()?.asked)?;
         node.set_answer_timeout(TIMEOUT)?;
         let present = rules_of(node.call::<Vec<String>>(&["ACL", "LIST"])?.join("\n").as_bytes());
         // The archived users may include users that the target has deleted, for example because their

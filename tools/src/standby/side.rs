@@ -183,7 +183,7 @@ impl Side {
             })?;
             ensure!(state.cluster != Id::default(), "{address} {IN_NO_CLUSTER}");
             if members.as_ref().is_none_or(|(version, _)| *version != state.registry_version) {
-                let nodes = if client.is_in_cluster_mode()? { client.cluster_nodes()? } else { Vec::new() };
+                let nodes = client.members()?.unwrap_or_default();
                 *members = Some((state.registry_version, nodes.iter().map(|node| node.address()).collect()));
             }
             Ok((state, members.clone().unwrap_or_default().1))

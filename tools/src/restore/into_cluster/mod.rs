@@ -18,7 +18,6 @@ use crate::client::connections::Target;
 use crate::client::errors::Failure;
 use crate::client::indexes;
 use crate::client::login::Login;
-use crate::client::nodes::NodeClient;
 use crate::client::servers::{Servers, connect_for_writes};
 use crate::print::{counted, print_line};
 pub(super) use plan::RestoreOptions;
@@ -61,12 +60,12 @@ pub(super) fn has_no_archive(address: &str, login: &Login) -> bool {
     position_at(address, login).is_some_and(|position| position.text("url").is_empty())
 }
 
-/// Checks, before anything is written, that these masters have all databases that the keys need.
-fn check_databases(source: &dyn Source, masters: &[(String, u16)], login: &Login) -> Result<()> {
+/// Checks, before anything is written, that the masters have all databases that the keys need.
+fn check_databases(source: &dyn Source, servers: &Servers) -> Result<()> {
     let mut numbers: Vec<u8> = (0..=u8::MAX).filter(|number| DatabaseId(*number).is_selectable()).collect();
     let all = numbers.len();
     // Skip a master that does not answer: the restore waits for it later.
-    for mut master in masters.iter().filter_map(|(host, port)| NodeClient::connect(host, *port, login).ok()) {
+    for mut master in servers.masters()?.connect(&servers.login).flatten() {
         numbers.truncate(numbers.partition_point(|number| {
             !master.call::<()>(&["SELECT", &number.to_string()]).is_err_and(|error| {
                 [frozen_texts::OUT_OF_RANGE, frozen_texts::NOT_IN_CLUSTER_MODE]
@@ -95,7 +94,7 @@ pub(super) fn restore(
     list: Option<&Path>,
 ) -> Result<()> {
     let mut report = Report::new(options, list)?;
-    check_databases(reading, &servers.masters()?.1, &servers.login)?;
+    check_databases(reading, servers)?;
     let mut sender = Sender::new(Target::new(servers), options, &mut report);
     let evicted_before = evicted(servers);
     // The search indexes are created last, once the keys are there.
