@@ -3,7 +3,6 @@
 use anyhow::{Context as _, Result};
 use holdfast_ids::frozen_texts;
 
-use super::retry::through_failovers;
 use super::servers::Servers;
 use crate::print::counted;
 
@@ -19,8 +18,7 @@ pub(crate) fn create(target: &Servers, commands: &[Command]) -> Result<String> {
     let mut kept = Vec::new();
     for command in commands {
         let words = Vec::from_iter(command.iter().map(String::as_str));
-        let run = || target.connect(&target.layout()?.masters[0])?.call::<()>(&words);
-        match through_failovers(run) {
+        match target.call_first_master::<()>(&words) {
             Err(error) if format!("{error:#}").contains(frozen_texts::INDEX_EXISTS) => kept.push(words[1]),
             done => {
                 let taken = format!("; these names were taken already: {}", kept.join(" "));

@@ -11,10 +11,10 @@ pub(crate) mod probe;
 pub mod nodes;
 /// How a command line specifies the node to connect to.
 pub(crate) mod named_node;
-/// The servers that an operator has named, and their masters.
-pub(crate) mod servers;
 /// Retries after transient errors, and reconnects.
 pub(crate) mod retry;
+/// The servers that an operator has named, and their masters.
+pub(crate) mod servers;
 /// Connections for batches of commands with keys.
 pub(crate) mod connections;
 /// Sends a large value in pieces.

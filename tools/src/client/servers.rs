@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::errors::Failure;
 use super::login::Login;
 use super::nodes::{NodeClient, NodeLine, address_text, parse_address};
+use super::retry::through_failovers;
 
 /// Timeout for one server when others could give the same answer.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -191,6 +192,11 @@ impl Servers {
     /// Asks the servers in turn until one knows a live master for each slot.
     pub fn layout(&self) -> Result<Layout> {
         self.ask_any(|address| self.ask(address))
+    }
+
+    /// Sends a command to the master of slot 0, and again after a failover. It must be safe to repeat.
+    pub fn call_first_master<T: redis::FromRedisValue>(&self, args: &[&str]) -> Result<T> {
+        through_failovers(|| self.connect(&self.layout()?.masters[0])?.call(args))
     }
 
     /// The total number of keys on these masters.

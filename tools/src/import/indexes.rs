@@ -13,7 +13,6 @@ use super::target::Target;
 use crate::client::errors::Failure;
 use crate::client::indexes::{self, Command};
 use crate::client::nodes::NodeClient;
-use crate::client::retry::through_failovers;
 use crate::client::servers::Servers;
 
 /// The commands that make this server's indexes. Aliases are missing, because no command lists them.
@@ -65,11 +64,7 @@ pub(super) fn prepare(
     wanted: &BTreeSet<Command>,
     made: &mut BTreeSet<Command>,
 ) -> Result<()> {
-    let ask = |words: &[&str]| {
-        through_failovers(|| {
-            target.servers.connect(&target.servers.layout()?.masters[0])?.call::<Value>(words)
-        })
-    };
+    let ask = |words: &[&str]| target.servers.call_first_master::<Value>(words);
     let names = match ask(&["FT._LIST"]) {
         Err(error) if wanted.is_empty() && has_no_search(Failure::of(&error)) => return Ok(()),
         // An import user that was set up for holdfast 1.0 lacks this permission. That does not matter if
