@@ -90,6 +90,11 @@ impl Masters {
     }
 }
 
+/// The address of the master that a server replicates, from the fields of its INFO replication.
+pub(crate) fn followed_master(info: &Fields) -> Option<String> {
+    Some(address_text(info.get("master_host")?, info.get("master_port")?.parse().ok()?))
+}
+
 /// Connects to `address`. If that is the own port of a replica set's member, connects to the master instead,
 /// because members do not redirect clients.
 pub(crate) fn connect_for_writes(address: &str, login: &Login) -> Result<NodeClient> {
@@ -263,9 +268,7 @@ impl Servers {
                 return self.ask(&address_text(&host, own_port));
             }
             let info = node.fields(&["INFO", "replication"])?;
-            let master =
-                info.get("master_host").zip(info.get("master_port").and_then(|port| port.parse().ok()));
-            return alone(master.map_or(address.to_owned(), |(host, port)| address_text(host, port)));
+            return alone(followed_master(&info).unwrap_or_else(|| address.to_owned()));
         };
         let mut masters: Vec<_> = nodes.iter().map(|node| (node.slot_numbers(), node)).collect();
         masters.retain(|(slots, _)| !slots.is_empty());

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, ensure};
 use super::sentinels::Sentinels;
 use crate::client::errors::Failure;
 use crate::client::nodes::{NodeClient, address_text};
-use crate::client::servers::{Layout, Servers};
+use crate::client::servers::{Layout, Servers, followed_master};
 
 /// The name of the pseudo-stream whose position stores the note with the servers' settings from before the
 /// write block.
@@ -111,8 +111,7 @@ fn is_related(server: &mut NodeClient, master: &str, of_master: &BTreeMap<String
         let ids = ["master_replid", "master_replid2"].into_iter().filter_map(|name| info.get(name).cloned());
         ids.filter(|id| id.bytes().any(|digit| digit != b'0')).collect()
     };
-    let followed = info.get("master_host").zip(info.get("master_port").and_then(|port| port.parse().ok()));
-    Ok(followed.is_some_and(|(host, port)| address_text(host, port) == master)
+    Ok(followed_master(&info).is_some_and(|followed| followed == master)
         || !ids(&info).is_disjoint(&ids(of_master)))
 }
 
