@@ -611,7 +611,7 @@ impl fmt::Display for Refusal {
                  directory",
             ),
             Self::NotJoined => f.write_str(
-                "The cluster has admitted this node, but no message from the cluster has arrived since. \
+                "The cluster has admitted this node, but this node has not received the cluster's state. \
                  Check that the cluster's nodes can reach this node's bus port. The join is retried \
                  automatically",
             ),
