@@ -68,8 +68,8 @@ impl Settings {
     }
 
     /// How long, in ms, Raft's members refuse to vote for another candidate after a leader's last message.
-    /// This is a little more than the heartbeat interval, which is the shortest time that openraft accepts.
-    /// [`Self::timeout_ms`] decides how long members really wait for a silent leader.
+    /// This is a little more than the heartbeat interval, because openraft accepts only a time that is longer
+    /// than that interval. [`Self::timeout_ms`] decides how long members really wait for a silent leader.
     pub fn raft_lease_ms(&self) -> u64 {
         self.heartbeat_ms() + RAFT_LEASE_MORE_MS
     }

@@ -212,15 +212,18 @@ pub enum SetChange {
 /// lag by the full `lag_max_ms`, like members of the set.
 ///
 /// A replica that is leaving is always dropped. Any other replica is dropped only if `replicas_min` other
-/// replicas remain, or if the master has waited for it for [`MINIMUM_WAIT_MS`]. The first row that applies
-/// then decides when it is dropped:
+/// replicas remain, or if it is out of reach. It is out of reach if it has lost its disk, or has made no
+/// progress for [`MINIMUM_WAIT_MS`] (for `lag_max_ms` if it blocks reads). The first row that applies then
+/// decides when it is dropped:
 ///
 /// | the rest of the in-sync set | the replica is dropped |
 /// |---|---|
 /// | contains a replica that keeps up | when it is slow, or after `lag_max_ms` |
 /// | contains a replica that makes progress | after `last_wait_ms` |
-/// | contains no such replica, and the shard has other replicas | when all replicas are to blame, after `last_wait_ms` without progress |
-/// | contains no replica, and this is the shard's only replica | when it is to blame, after `lag_max_ms` without progress; at once if it is late repeatedly |
+/// | contains no such replica | after `last_wait_ms` without progress, if all replicas are to blame |
+///
+/// The table does not apply to a shard's only replica. That replica is dropped after `lag_max_ms` without
+/// progress if it is to blame, and at once if it has delayed writes repeatedly ([`Blame::Chronic`]).
 ///
 /// If all replicas in the set are late, or if there are too few of them for `replicas_min`, any fit replica
 /// is added first.

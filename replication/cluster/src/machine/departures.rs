@@ -399,7 +399,8 @@ impl Cluster {
         Continue(())
     }
 
-    /// Proposes the change that removes the node. This is the last stage of a departure.
+    /// The last stage of a departure: proposes the change that removes the node from its cluster or its
+    /// shard. The other goals need no such change, so they are complete at this point.
     fn propose_departure(&mut self, departure: &mut Departure, out: &mut Outputs) -> Progress {
         let change = match (departure.goal, &departure.removal) {
             (Goal::Reset { .. }, Some(removal)) => {

@@ -119,9 +119,10 @@ pub enum Message<'a> {
         /// The reason, for the receiver's log file.
         reason: String,
     },
-    /// Asks any member of the shard, master or not, for the records of its log from `from` on. It is the
-    /// first message of its connection, instead of Follow. The other fields describe the asking node's log,
-    /// so that the member does not send records from a history that has diverged from it.
+    /// Asks any member of the shard, master or not, for the records of its log from `from` on. The connection
+    /// begins with this message instead of Follow, and further AskLog or AskImage messages may follow. The
+    /// other fields describe the asking node's log, so that the member does not send records from a history
+    /// that has diverged from it.
     AskLog {
         /// The shard (20 bytes).
         #[serde(with = "serde_bytes")]
@@ -161,8 +162,8 @@ pub enum Message<'a> {
         epoch: u64,
     },
     /// Asks any member of the shard for a snapshot of one slot. The snapshot must contain no record from
-    /// beyond the point where the two logs diverge. This is the first message of its connection, instead of
-    /// Follow. The other fields are the same as in AskLog.
+    /// beyond the point where the two logs diverge. Like AskLog, this message is sent on a connection that
+    /// has no Follow, and its other fields are the same.
     AskImage {
         /// The shard (20 bytes).
         #[serde(with = "serde_bytes")]

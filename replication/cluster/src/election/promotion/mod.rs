@@ -314,8 +314,9 @@ impl Election<'_> {
 
     fn may_be_master(&self, rules: &Rules, member: &MemberState, positions: &LogReport) -> bool {
         let is_master = member.node == self.shard_config.master;
-        // Under `write-ack in-sync`, a member of the in-sync set holds every acknowledged write. So it is
-        // never too stale to win, however long its replication stream has been down.
+        // Under `write-ack in-sync`, a member of the in-sync set holds every acknowledged write if its log is
+        // trusted. Such a member is never too stale to win, however long its replication stream has been
+        // down.
         let is_never_stale = self.shard_config.write_ack == WriteAck::InSync
             && self.shard_config.in_sync.contains(&member.node)
             && positions.trusted;

@@ -20,7 +20,7 @@ use crate::election::rebalance::may_move;
 use crate::registry::Registry;
 use crate::registry::slot_table::SlotTable;
 
-/// The maximum number of slots that one migration moves.
+/// The maximum number of slots that `cluster-rebalance-slots` moves in one migration.
 pub const SLOTS_AT_ONCE: usize = 16;
 
 /// What the metadata leader remembers from one call to the next.
