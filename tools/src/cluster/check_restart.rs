@@ -70,7 +70,7 @@ pub(super) struct Survey {
 
 /// What is printed if [`survey`] finds no node.
 pub(super) const NONE_RUNS: &str = "none of these nodes runs: each one either refuses connections, or has \
-     a host name that does not resolve";
+     a host name that does not exist";
 
 /// Checks that the restarts remove no copy of the data and no vote that the cluster needs, and prints the
 /// result.

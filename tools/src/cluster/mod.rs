@@ -58,8 +58,8 @@ enum ClusterVerb {
     /// Make a new cluster from the surviving nodes when a majority of voters is permanently lost. Without
     /// --keep or --lost, only show the cluster state that is stored in a stopped node's directory
     Recover(recover::RecoverArguments),
-    /// Let an old cluster accept writes again. It has rejected writes since `recover` made a new cluster from
-    /// some of its nodes
+    /// Let an old cluster accept writes again. It rejects them because it has found a new cluster that
+    /// `recover` made from some of its nodes
     Unfence(recover::UnfenceArguments),
 }
 

@@ -67,7 +67,7 @@ pub(super) fn unfence(
         arguments.node.connect()?.fields(&["INFO", "safety"])?.remove("recovered_at").unwrap_or_default();
     ensure!(
         !at.is_empty(),
-        "{} is not superseded by a recovered cluster, so there is no write block to lift: check with \
+        "{} is not superseded by a recovered cluster, so this command has nothing to undo: check with \
          holdfast status",
         arguments.node.address()
     );

@@ -78,7 +78,7 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
                 "the import has not answered: check the output of the import, or start the import again"
             ),
             other => {
-                let why = other.strip_prefix(REFUSED).unwrap_or("the import has begun again from the start");
+                let why = other.strip_prefix(REFUSED).unwrap_or("the import was restarted");
                 bail!("not switched: {why}\n{if_lost}")
             }
         }

@@ -252,7 +252,7 @@ impl Follow {
         super::indexes::prepare(&self.target, &wanted, made)?;
         ensure!(
             wanted == self.indexes(layout)?,
-            "the source's search indexes have just changed while the import was reading them"
+            "the source's search indexes have changed while the import was copying them"
         );
         Ok(())
     }

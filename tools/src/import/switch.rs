@@ -191,7 +191,7 @@ impl Switch<'_> {
         let now = self.source.layout()?;
         ensure!(
             now.masters == before.masters && now.owners == before.owners,
-            "the source's masters have changed since the import began"
+            "the source's masters have changed just before or during the switch"
         );
         for replica in &mut block.replicas {
             let is_replica = replica.fields(&["INFO", "replication"])?.contains_key("master_host");

@@ -30,8 +30,8 @@ pub(super) fn check(directory: &Path) -> Result<()> {
         .map(|entry| entry.path());
     ensure!(
         found.is_none(),
-        "--dir needs a new or empty directory, and nothing is overwritten: {} is in the way; remove it, \
-         or choose another directory",
+        "--dir needs a new or empty directory, and nothing is overwritten: {} is in the way. Choose \
+         another directory",
         found.unwrap_or_default().display()
     );
     Ok(())

@@ -335,8 +335,8 @@ impl Service {
         let Some(State { role, now_ms, .. }) = source.first().map(|it| &it.state) else { return Ok(()) };
         let Standing { term, switch, .. } = role.standing;
         let is_followed = self.session.is_some() || standby.first().is_some_and(|it| it.state.is_attached);
-        // Report a switch here only after a delay. Another service may have made the switch, and that service
-        // can report more details.
+        // If this service has no summary of the switch, it reports the switch only after a delay. Another
+        // service may have made the switch, and that service can report more details.
         let late = (*now_ms > term + REPORT_MS).then(|| {
             format!(
                 "The switch was completed late, after up to {:.2} s without writes",

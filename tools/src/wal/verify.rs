@@ -137,8 +137,8 @@ fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
         let behind = found.cut_end.since(found.end_lsn);
         writeln!(
             out,
-            "after it: {torn}. This is a torn tail, not damage: a crash left the last write incomplete, \
-             which is normal"
+            "after it: {torn}. This is a torn tail, not damage: the last write is incomplete, \
+             which is normal after a crash or while the node is running"
         )?;
         if behind > 0 {
             writeln!(

@@ -78,7 +78,7 @@ fn check_databases(source: &dyn Source, servers: &Servers) -> Result<()> {
         if numbers.len() < all { source.databases_from(numbers.len() as u8)? } else { BTreeSet::new() };
     let Some(last) = lacking.last() else { return Ok(()) };
     bail!(
-        "nothing was restored: there are keys in database {}, and the target has only {} databases. Set \
+        "nothing was restored: there are keys in database {}, and the target has only {}. Set \
          `databases`, or in a cluster `cluster-databases`, to {} on its nodes; or choose keys with \
          `restore --database`",
         Vec::from_iter(lacking.iter().map(u8::to_string)).join(", "),

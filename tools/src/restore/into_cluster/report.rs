@@ -11,7 +11,8 @@ use crate::print::{counted, grouped, print_line, quoted};
 
 /// Number of key names shown.
 const EXAMPLES: usize = 3;
-/// Maximum number of keys that a dry run lists.
+/// Maximum number of missing keys that a dry run lists. The same limit applies to keys that it would
+/// overwrite.
 const DRY_EXAMPLES: u64 = 20;
 const CANNOT_LIST: &str = "cannot write the --list-kept file";
 
