@@ -83,7 +83,7 @@ fn a_command_that_fails_for_one_value_changes_none() {
         ("JSON.NUMPOWBY d $.n[0] -1", "overflow"),
         ("JSON.NUMPOWBY d $.n[*] 2", "overflow"),
         ("JSON.DEL long $.*[*]", "too many"),
-        (&many, "changes take more"),
+        (&many, "changes of this JSON command would take more"),
         (&deep, "deep"),
         (&large, "at most"),
     ] {
