@@ -282,7 +282,7 @@ impl RunningScript {
     fn why_ended(&self) -> Option<&str> {
         self.aborted().or_else(|| {
             self.begins_again()
-                .then_some("ERR the script is being restarted, because a slot that it needs is not available")
+                .then_some("ERR the script was interrupted, and will be run again from its beginning")
         })
     }
 

@@ -358,8 +358,7 @@ impl Node {
     async fn has_compared_file(&self, last_error: &mut String) -> bool {
         let Err(error) = self.compare_file().await else { return true };
         if std::mem::replace(last_error, error.to_string()) != *last_error {
-            tracing::warn!(%error, "the settings in this node's file are not stored yet for the whole \
-             cluster; retrying");
+            tracing::warn!(%error, "the settings in this node's file are not stored yet; retrying");
         }
         false
     }

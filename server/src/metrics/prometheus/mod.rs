@@ -341,7 +341,7 @@ fn place(all: &mut Families, view: &View, write_ack: WriteAck) {
         .set(&[], write_ack == WriteAck::Local);
     all.gauge(
         "holdfast_last_unclean_failover_epoch",
-        "Epoch of the last failover to a node that was not in sync, and so may have lacked writes",
+        "Epoch of the last failover that may have lost acknowledged writes; 0 if there was none",
     )
     .set(&[("shard", &shard)], shard_config.unclean_epoch.0);
 }

@@ -105,8 +105,8 @@ const ROWS: &[(&str, &str, &str)] = &[
     ("log_may_lack_writes", "holdfast_log_may_lack_writes",
         "Whether the log may lack writes that this node has acknowledged"),
     ("log_forked", "holdfast_log_forked",
-        "Whether this node's history diverged from its shard's and was discarded, and no operator has \
-         confirmed that yet"),
+        "Whether this node's metadata or log has diverged from the other members' (a fork), and no operator \
+         has confirmed that yet"),
     ("related_nodes", "holdfast_related_nodes", "Nodes of other clusters with the same data: after a recovery, or a fork"),
     ("log_quarantined", "holdfast_log_quarantined_files",
         "Files with records that were cut from the end of the log after a failover"),
