@@ -38,8 +38,8 @@ pub fn is_lock(value: ValueRef<'_>, expiry_ms: Option<u64>) -> bool {
 }
 
 /// Gives each lock in the slot a new token, if its token is in the range `old`. The owner and the expiry time
-/// stay the same. A node calls this after it has lost writes, because the lost writes may have given any of
-/// its locks to another owner.
+/// stay the same. A standby calls this when it is promoted, because writes that it never received may have
+/// given any of its locks to another owner.
 pub fn renew_tokens(
     data: &mut LockedSlots<'_>,
     slot: SlotId,

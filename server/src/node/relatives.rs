@@ -31,8 +31,8 @@ const ASKED_MAX: usize = 8;
 /// How long an exchange of introductions with another node may take, and how long its result stays valid.
 const ANSWER_MS: u64 = 5000;
 const KNOWN_MS: u64 = 10_000;
-/// For this long after its start, a node probes all members, and not only those that are suspected to have
-/// failed.
+/// For this long after its start, a voter or a master of slots also probes the members that have not answered
+/// yet, even if they are not suspected to have failed.
 const EARLY_MS: u64 = 5000;
 /// For this long after its start, a node probes the addresses of members that were lost in a recovery. Lost
 /// members that come back later probe the survivor's address themselves.

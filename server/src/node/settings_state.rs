@@ -23,7 +23,7 @@ pub struct SettingsState {
     /// The settings that the node is currently storing. A setting is listed once for each command that stores
     /// it.
     pub storing: Vec<&'static str>,
-    /// The directives whose value in the node's configuration file was new when the node started, which means
-    /// that an operator has edited the file.
+    /// The directives whose value in the node's configuration file differed from the stored value when the
+    /// node started, and was not known to be overridden by it. Usually an operator has edited the file.
     pub edited: Vec<&'static str>,
 }

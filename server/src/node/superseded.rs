@@ -34,8 +34,8 @@ impl Relatives {
         Self { store, state: Mutex::default() }
     }
 
-    /// Blocks or allows writes on this node, depending on whether the registry says that another cluster has
-    /// replaced this one.
+    /// Blocks or allows writes on this node. Writes are blocked if the registry says that another cluster has
+    /// replaced this one, or that this cluster is a standby.
     pub fn follow(&self, registry: &Registry) {
         self.change(|state| {
             state.successors[0] = registry.superseded_by().map(|successor| successor.address.clone());

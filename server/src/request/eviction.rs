@@ -94,7 +94,8 @@ pub(super) fn delete_expired(node: &Node, config: &Config, new_bytes: usize, scr
             if waits || batches >= EXPIRED_BATCHES.end {
                 room = Room::Later;
             }
-            // If no long script is running, this attempt has already waited once for each locked slot.
+            // If no long script is running, stop at the first locked slot, because each locked slot costs a
+            // wait.
             if batches >= EXPIRED_BATCHES.end
                 || batch == Batch::Busy && !node.lua.scripts.has_long_running()
                 || batches >= EXPIRED_BATCHES.start && !node.is_over_memory(config)

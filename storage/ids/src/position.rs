@@ -95,9 +95,9 @@ impl Epoch {
         }
     }
 
-    /// Returns a later log epoch that has a new random identity, but almost always the same number. A node
-    /// that assigns its own epochs uses this each time it starts. It avoids raising the number, because each
-    /// new number uses up 2^32 fencing tokens.
+    /// Returns a later log epoch that has a new random identity, but almost always the same number. A lone
+    /// node uses this when it restarts with a trusted log. It avoids raising the number, because each new
+    /// number uses up 2^32 fencing tokens.
     pub const fn branch(self, random: u32) -> Self {
         match self.identity() {
             Some(_) => Self(self.0 + 1 + (random >> 10) as u64),

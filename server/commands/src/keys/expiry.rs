@@ -45,8 +45,8 @@ fn expire_at(
     } else if changes {
         data.mutate_or_report(&Mutation::ExpireAt { key: key.into(), at_ms: at_ms.unsigned_abs() })?;
     } else if at_ms <= now_ms && condition.allows(data.expiry_ms(key), at_ms) {
-        // Deleting the key makes earlier pops from it final, as DEL does: elements that were popped from a
-        // list of `at-least-once-keys` are no longer put back if their receipt is not confirmed.
+        // The key does not exist, but earlier pops may have emptied it. Make those pops final, as DEL does,
+        // so that their elements are no longer put back.
         data.make_pops_final(key)?;
     }
     reply.integer(changes.into());

@@ -112,8 +112,7 @@ pub fn ltrim(context: &mut DataContext<'_, '_>) -> CommandResult {
         }
     } else if (0..start).contains(&stop) {
         // This range empties a list of any length, which is a common way to purge a queue. So make earlier
-        // pops final: elements that were popped from a list of `at-least-once-keys` are no longer put back if
-        // their receipt is not confirmed.
+        // pops from this key final, so that their elements are no longer put back.
         data.make_pops_final(key)?;
     }
     reply.ok();

@@ -406,8 +406,8 @@ impl<'a> Parser<'_, 'a> {
         }
     }
 
-    /// Checks that the field has the type `kind`. Returns the field, or `None` if it is unknown or not
-    /// indexed.
+    /// Returns the field if it is known, is indexed, and has the type `kind`. Otherwise returns `None`,
+    /// except that a field of another type is an error in dialect 2.
     fn of_kind(&self, field: Option<usize>, kind: &str) -> CommandResult<Option<usize>> {
         let Some(own) = field.map(|field| &self.schema.fields[field]) else { return Ok(None) };
         if own.kind.name() != kind && self.settings.is_dialect_2 {

@@ -136,8 +136,8 @@ impl Stream {
         self.idempotency.as_deref()
     }
 
-    /// Whether XDEL has deleted an entry with the ID `from` or a higher one. If so, the number of entries
-    /// after `from` cannot be computed from the stream's counters.
+    /// Whether an entry with the ID `from` or a higher one was deleted individually, for example by XDEL. If
+    /// so, the number of entries after `from` cannot be computed from the stream's counters.
     fn has_holes_from(&self, from: StreamId) -> bool {
         let deleted = self.counters.max_deleted;
         !self.is_empty() && deleted != StreamId::MIN && from <= deleted
