@@ -448,7 +448,8 @@ fn safety(node: &Node, text: &mut String) {
     for (kind, names, command) in unusable.iter().filter(|(_, names, _)| !names.is_empty()) {
         let what = format!("this node cannot use these stored {kind}: {names}");
         let remedy = format!(
-            "see the node's log for the reason. Install the version that stored them, or run: {command}"
+            "the node's log says why the node cannot use these {kind}. Install the version of holdfast that \
+             stored these {kind}, or set each of them again with: {command}"
         );
         line(text, format_args!("{PROBLEM_PREFIX}stored_{kind}:{what}{BEFORE_REMEDY}{remedy}"));
     }

@@ -161,7 +161,7 @@ pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
     } else {
         format!("writes have waited for {percent} % of the last 20 s, because {cause}")
     };
-    Some((what, format!("check {} (docs/operations/runbook/slow.md)", culprit.remedy())))
+    Some((what, format!("{} (docs/operations/runbook/slow.md)", culprit.remedy())))
 }
 
 /// Writes holdfast's own fields. `is_in_sync`: whether `write-ack` is `in-sync`.

@@ -43,25 +43,25 @@ impl Culprit {
     /// What an operator should examine, on the machine of the master or of the replica.
     pub const fn remedy(self) -> &'static str {
         match self {
-            Self::OwnProcess => "this machine's CPU limit, steal time and swap",
+            Self::OwnProcess => "check this machine's CPU limit, steal time and swap",
             Self::OwnDisk => {
-                "which other programs use this machine's disk, and whether its provider throttles it"
+                "check which other programs use this machine's disk, and whether its provider throttles it"
             }
-            Self::OwnLink => "this machine's network for packet loss, delay and a wrong MTU",
+            Self::OwnLink => "check this machine's network for packet loss, delay and a wrong MTU",
             Self::PathToVoters => {
-                "the network of this machine and of the other voters, and start the replica if it is \
+                "check the network of this machine and of the other voters, and start the replica if it is \
                  stopped. To continue with one copy of the data instead: CONFIG SET last-replica-wait 0"
             }
             Self::FullLink => {
-                "whether slots are migrating, and which clients fetch large replies: COMMANDLOG GET 10 large-reply"
+                "check whether slots are migrating. To find clients that fetch large replies, run COMMANDLOG GET 10 large-reply"
             }
             Self::Backlog => {
-                "whether slots are migrating, and which clients write large values: COMMANDLOG GET 10 large-request"
+                "check whether slots are migrating. To find clients that write large values, run COMMANDLOG GET 10 large-request"
             }
             Self::Connection => {
-                "both machines, and the network between them, for a firewall or a traffic shaper that limits single connections"
+                "check both machines, and the network between them, for a firewall or a traffic shaper that limits single connections"
             }
-            Self::Replica(_) => "that replica's processor, disk and network",
+            Self::Replica(_) => "check that replica's processor, disk and network",
         }
     }
 }
@@ -328,7 +328,7 @@ impl fmt::Display for Event {
             }
             Self::HandsOverWhenSlow { shard, to, culprit } => write!(
                 f,
-                "Handing shard {shard} over to {to}: this node has delayed the shard's writes during the last 20 s. Check {}",
+                "Handing shard {shard} over to {to}: this node has delayed the shard's writes during the last 20 s. What to do: {}",
                 culprit.remedy()
             ),
             Self::StepsDown { shard, to } => write!(
