@@ -2,7 +2,7 @@
 
 /// Counters that INFO shows.
 pub mod counters;
-/// What one call of a command has cost.
+/// The run time, request size and reply size of one call of a command.
 pub mod cost;
 /// What the commands of each slot have cost (CLUSTER SLOT-STATS).
 pub mod slot_costs;

@@ -58,8 +58,9 @@ enum Ownership {
     /// are current if the target shard's cut is before their arrival, because no client can have changed
     /// them.
     Left,
-    /// The slot was about to migrate away. Or the slot is empty, and only the index says that the shard owned
-    /// it.
+    /// The shard may still have owned the slot, but a shard that was serving the slot has a stronger claim.
+    /// There are two cases. In the first, the slot was migrating to another shard. In the second, the slot
+    /// has no keys, and the archive's index names this shard as the owner, but the log does not confirm that.
     Leaving,
     /// The shard was serving the slot.
     Serving,

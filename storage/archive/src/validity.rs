@@ -116,7 +116,8 @@ impl Timeline {
     /// Checks that overlapping chunks between `from` and `end` hold the same bytes.
     pub(crate) fn check_overlaps(&self, objects: &dyn Objects, from: Lsn, end: Lsn) -> Result<()> {
         for (one, other) in self.overlaps() {
-            // A damaged chunk that matters is noticed when it is read.
+            // If either chunk is damaged, the two cannot be compared, and `if_valid` returns `None`. Skip
+            // such a pair: code that needs the damaged chunk will notice the damage when it reads the chunk.
             if other.first < end
                 && one.end.max(other.end) > from
                 && if_valid(is_same_log(objects, self.id, one, other))? == Some(false)

@@ -23,7 +23,8 @@ pub enum Obstacle {
     NotFailed,
     /// The node would replace a member with the same host and port, but only one of the two is a witness.
     OtherKind,
-    /// A member with the same host and port is a master of slots, or is in the in-sync set.
+    /// The empty node must not replace the member with the same host and port, because that member may hold
+    /// the only copy of an acknowledged write: it is in the in-sync set of a shard that owns slots.
     OnlyCopy,
     /// The cluster is sharded and has no member with the same host and port, so only an operator knows which
     /// role the node should have.
