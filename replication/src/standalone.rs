@@ -143,8 +143,8 @@ impl Standalone {
                 Err(RoleError::Append(AppendError::NoSpace)) => {}
                 Ok(()) | Err(RoleError::Append(AppendError::Ended)) => return,
                 Err(error) => {
-                    return tracing::error!(%error, "this node takes no writes, because it could \
-                        not become master after its disk was full: restart it");
+                    return tracing::error!(%error, "this node takes no writes: it could not become \
+                        master after its disk was full. Restart the node");
                 }
             }
         }

@@ -485,7 +485,7 @@ pub(crate) fn become_master(
     }
     if !store.is_complete() && store.log().end().lsn > Lsn::ZERO {
         tracing::error!(
-            "this node is a master, but its data are incomplete because a full copy from \
+            "this node is a master, but its data are incomplete: a full copy from \
             another node did not finish"
         );
         store.keep_unfinished_copy()?;

@@ -160,7 +160,7 @@ pub async fn look_after(node: Arc<dyn Host>) {
             (before, Health::Forked) if before != health => {
                 tracing::error!(
                     error,
-                    "the archive has forked into two diverging histories of this shard: to restore, you \
+                    "the archive has forked: it has two diverging histories of this shard. To restore, you \
                      must choose a branch"
                 );
             }

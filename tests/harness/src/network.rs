@@ -37,7 +37,7 @@ pub enum Packets {
     /// The packets with more than 1,400 bytes, on connections that have carried more than this many bytes
     /// since the fault began.
     LargeAfterBytes(u32),
-    /// The packets with more than 1,400 bytes that exceed this many KiB per second from one machine to another.
+    /// The packets above 1,400 bytes that exceed this many KiB per second from one machine to another.
     LargeAboveRate(u32),
     /// The packets that open a connection.
     Opening,

@@ -301,8 +301,8 @@ impl MigrationContext {
                     }
                     Ok(Err(error @ MigrationError::Quarantine(_))) => {
                         tracing::error!(%error, "slots cannot move back to this node until its disk has \
-                            space to quarantine the old keys that it still holds in these slots; free disk \
-                            space");
+                            space: the node must first quarantine the old keys that it still holds in these \
+                            slots. Free disk space");
                         platform::sleep_ms(QUARANTINE_RETRY_MS).await;
                     }
                     Ok(Err(error)) => {

@@ -49,7 +49,7 @@ impl FollowTask {
     pub(super) async fn wait_for_upgrade(mut self, what: String) {
         tracing::error!(
             what,
-            "a later version has written the master's log, so replication has stopped. Upgrade holdfast on \
+            "a later version has written the master's log: replication has stopped. Upgrade holdfast on \
              this replica: it keeps its data, and follows again after its upgrade"
         );
         self.set_link_state(LinkState::Connecting);
