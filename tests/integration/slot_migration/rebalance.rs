@@ -84,3 +84,16 @@ fn slots_move_by_themselves_when_they_are_told_to() {
     set("cluster-rebalance-slots", "no");
     set("cluster-rebalance-slots-delay", "600");
 }
+
+#[test]
+fn cluster_slots_lists_interleaved_ranges_by_slot() {
+    let cluster = CLUSTERS.lend();
+    let (first, _, from) = find_thousand_slots(&cluster);
+    let to = two_masters(&cluster, first).1;
+    // Afterwards the source has a range on each side of the target's, so no order by shard is sorted.
+    move_slots(&cluster, from, to, first + 1, first + 1);
+    let ranges = cluster.ask(from, &["CLUSTER", "SLOTS"]).array();
+    let starts: Vec<i64> = ranges.into_iter().map(|range| range.array()[0].integer()).collect();
+    assert!(starts.contains(&i64::from(first + 2)) && starts.is_sorted(), "{starts:?}");
+    move_slots(&cluster, to, from, first + 1, first + 1);
+}

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use holdfast_cluster::gossip::view::{Health, NodeView, View};
+use holdfast_cluster::gossip::view::{Health, NodeView, ShardView, View};
 use holdfast_cluster::registry::change::{NodeAddress, SetMember};
 use holdfast_commands::context::CommandResult;
 use holdfast_ids::{Lsn, NodeId};
 use holdfast_protocol::command_table::arguments::{integer, slot_number};
 use holdfast_protocol::command_table::errors::CommandError;
-use holdfast_protocol::resp::ReplyWriter;
+use holdfast_protocol::resp::{Protocol, ReplyWriter};
 use holdfast_replication::Handle;
 
 use crate::admin::context::NodeContext;
@@ -155,21 +155,47 @@ fn flags(node: &NodeView) -> String {
     flags.join(",")
 }
 
-/// CLUSTER SLOTS
+/// CLUSTER SLOTS. The ranges are sorted by slot, as in Redis, because some clients take the first entry as
+/// their default node.
 pub fn slots(view: &View, reply: &mut ReplyWriter<'_>, preferred: EndpointType) {
-    let served = || view.shards.iter().flat_map(|shard| shard.slots.iter().map(move |range| (*range, shard)));
-    reply.array(served().count());
-    for (range, shard) in served() {
+    // A shard can have thousands of ranges, so its members are encoded only once.
+    let members: Vec<EncodedMembers> = view
+        .shards
+        .iter()
+        .map(|shard| EncodedMembers::of(view, shard, reply.protocol(), preferred))
+        .collect();
+    let mut ranges = Vec::new();
+    for (shard, members) in view.shards.iter().zip(&members) {
+        ranges.extend(shard.slots.iter().map(|range| (*range, members)));
+    }
+    ranges.sort_unstable_by_key(|(range, _)| range.first);
+    reply.array(ranges.len());
+    for (range, members) in ranges {
+        reply.array(2 + members.count);
+        reply.integer(i64::from(range.first.number()));
+        reply.integer(i64::from(range.last.number()));
+        reply.raw(&members.bytes);
+    }
+}
+
+/// The nodes that CLUSTER SLOTS lists for each range of one shard: the master, and the replicas that have not
+/// failed.
+struct EncodedMembers {
+    count: usize,
+    bytes: Vec<u8>,
+}
+
+impl EncodedMembers {
+    fn of(view: &View, shard: &ShardView, protocol: Protocol, preferred: EndpointType) -> Self {
         let members: Vec<&NodeView> = shard
             .members
             .iter()
             .map(|&index| &view.nodes[index])
             .filter(|node| node.replica_of.is_none() || node.liveness.health != Health::Failed)
             .collect();
-        reply.array(2 + members.len());
-        reply.integer(i64::from(range.first.number()));
-        reply.integer(i64::from(range.last.number()));
-        for node in members {
+        let mut bytes = Vec::new();
+        let mut reply = ReplyWriter::new(&mut bytes, protocol);
+        for node in &members {
             let address = &node.record.address;
             reply.array(4);
             match preferred {
@@ -190,6 +216,7 @@ pub fn slots(view: &View, reply: &mut ReplyWriter<'_>, preferred: EndpointType) 
                 reply.bulk(address.hostname.as_bytes());
             }
         }
+        Self { count: members.len(), bytes }
     }
 }
 
