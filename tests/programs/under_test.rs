@@ -11,9 +11,5 @@ fn main() -> std::process::ExitCode {
     if std::env::var("HOLDFAST_LATER_VERSION").is_ok_and(|it| it == "true") {
         holdfast_ids::FormatLevel::play_later();
     }
-    // Tests with an option for TLS keep the key exchange of a release.
-    if !std::env::args_os().any(|word| word.as_encoded_bytes().starts_with(b"--tls")) {
-        holdfast_net::wire::certificates::offer_only_x25519();
-    }
     holdfast_tools::main()
 }

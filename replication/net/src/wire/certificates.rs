@@ -6,7 +6,6 @@
 //! revoked. Even the dialing node's certificate must be valid for server authentication; a client-only
 //! certificate is rejected. Names are not compared, because nodes change their addresses.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::time_provider::TimeProvider;
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, NamedGroup, OtherError,
     PeerIncompatible, RootCertStore, ServerConfig, SignatureScheme,
 };
 use webpki::{
@@ -45,20 +44,16 @@ static SELF_SIGNED: LazyLock<Result<Arc<TlsSetup>, Error>> = LazyLock::new(|| {
     reason = "it has no post-quantum key exchange; the provider that has one needs cmake and takes three times as long to build"
 )]
 pub fn provider() -> CryptoProvider {
-    let mut provider = rustls::crypto::ring::default_provider();
-    if cfg!(debug_assertions) && HAS_ONLY_X25519.load(Ordering::Relaxed) {
-        provider.kx_groups = vec![rustls::crypto::ring::kx_group::X25519];
-    }
-    provider
+    rustls::crypto::ring::default_provider()
 }
 
-static HAS_ONLY_X25519: AtomicBool = AtomicBool::new(cfg!(feature = "simulation"));
-
-/// Offers only X25519 for the key exchange. Tests call this before the first connection, and a release build
-/// ignores it. rustls prefers P-384, which took a quarter of the time of a simulated run, and a ninth of the
-/// time of the tests with real nodes.
-pub fn offer_only_x25519() {
-    HAS_ONLY_X25519.store(true, Ordering::Relaxed);
+/// The provider for the bus. It prefers X25519 for the key exchange, because rustls's first choice, P-384,
+/// takes four times the processor time, and a restarted node connects to all other nodes at once. The other
+/// groups are still accepted: version 1.0 offers P-384 first.
+fn bus_provider() -> CryptoProvider {
+    let mut provider = provider();
+    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
+    provider
 }
 
 /// The operator's authorities, and the certificates that they have revoked.
@@ -106,7 +101,7 @@ impl TlsSetup {
         key: PrivateKeyDer<'static>,
         authorities: Option<Authorities>,
     ) -> Result<Self, Error> {
-        let provider = Arc::new(provider());
+        let provider = Arc::new(bus_provider());
         let clock = Arc::new(PlatformClock);
         let check =
             Arc::new(PeerCheck { authorities, algorithms: provider.signature_verification_algorithms });
@@ -293,5 +288,20 @@ impl ClientCertVerifier for PeerCheck {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bus_offers_x25519_first_and_accepts_every_group() {
+        let groups =
+            |provider: &CryptoProvider| Vec::from_iter(provider.kx_groups.iter().map(|it| it.name()));
+        let setup = SELF_SIGNED.as_ref().unwrap();
+        assert_eq!(groups(setup.dialer.crypto_provider())[0], NamedGroup::X25519);
+        let accepted = groups(setup.listener.crypto_provider());
+        assert!(groups(&provider()).iter().all(|group| accepted.contains(group)), "{accepted:?}");
     }
 }
