@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_ids::NodeId;
+use holdfast_cluster::gossip::view::View;
+use holdfast_ids::{FormatLevel, NodeId};
 use holdfast_net::links::SharedIdentity;
 use holdfast_net::links::address_book::AddressBook;
 use holdfast_net::links::connect::{BusConnection, adopt, connect};
@@ -73,11 +74,11 @@ pub struct PubSub {
 }
 
 impl PubSub {
-    /// Starts the task that sends what this node's clients publish to all other nodes in `status`.
+    /// Starts the task that sends what this node's clients publish to the other nodes in `status`.
     pub fn start(dialer: Dialer, status: Arc<Status>, deliver: Deliver) -> Self {
         let (queue, queued) = mpsc::unbounded_channel();
         let queued_bytes = Arc::new(AtomicUsize::new(0));
-        platform::spawn(send_to_all(dialer, status.clone(), queued, queued_bytes.clone()));
+        platform::spawn(distribute(dialer, status.clone(), queued, queued_bytes.clone()));
         Self { queue, queued_bytes, status, deliver }
     }
 
@@ -130,7 +131,7 @@ struct PublishQueue {
     is_dropping: bool,
 }
 
-async fn send_to_all(
+async fn distribute(
     dialer: Dialer,
     status: Arc<Status>,
     mut queued: mpsc::UnboundedReceiver<Published>,
@@ -147,13 +148,22 @@ async fn send_to_all(
             }
         };
         let view = status.view();
-        let own = dialer.me.identity().node;
         queues.retain(|node, queue| !queue.queue.is_closed() && view.node(*node).is_some());
-        for node in view.nodes.iter().map(|node| node.record.id).filter(|&node| node != own) {
+        for node in receivers(&view, &published) {
             let queue = queues.entry(node).or_insert_with(|| open_queue(dialer.clone(), node));
             queue.send(node, &message);
         }
     }
+}
+
+/// The other nodes that must get a message. The message of a shard channel (SPUBLISH) stays in this node's
+/// shard, except while the cluster may have nodes of version 1.0: their clients stay subscribed when the
+/// channel's slot moves to another shard.
+fn receivers(view: &View, published: &Published) -> impl Iterator<Item = NodeId> {
+    let is_for_all = !published.is_sharded || view.registry.format_level < FormatLevel::SHARD_MESSAGES;
+    let own_shard = view.myself().map(|me| me.record.shard);
+    let others = view.nodes.iter().filter(|node| !node.myself);
+    others.filter(move |node| is_for_all || Some(node.record.shard) == own_shard).map(|node| node.record.id)
 }
 
 fn open_queue(dialer: Dialer, node: NodeId) -> PublishQueue {
@@ -230,6 +240,9 @@ async fn end_of(connection: &mut Option<BusConnection>) {
 mod tests {
     use std::net::SocketAddr;
 
+    use holdfast_cluster::Registry;
+    use holdfast_cluster::registry::change::{Change, NodeAddress, NodeRecord, Outcome};
+    use holdfast_ids::{ClusterId, Epoch, Incarnation, ShardId, Zone};
     use holdfast_net::links::address_book::NodeAddresses;
     use holdfast_net::platform::TcpListener;
     use holdfast_net::wire::hello::{self, Identity};
@@ -258,6 +271,39 @@ mod tests {
             let (stream, _) = self.listener.accept().await.unwrap();
             hello::accept(stream.into_split(), &Identity::new(self.id, "secret"), "").await.unwrap()
         }
+    }
+
+    #[test]
+    fn a_shard_message_reaches_other_shards_only_before_the_upgrade_is_finished() {
+        let record = |number: u8| NodeRecord {
+            id: NodeId([number; 20]),
+            address: NodeAddress {
+                ip: format!("10.0.0.{number}"),
+                hostname: String::new(),
+                port: 7000,
+                bus_port: 17000,
+                replica_set: None,
+            },
+            zone: Zone::default(),
+            shard: ShardId([number; 20]),
+            incarnation: Incarnation(1),
+            no_failover: false,
+        };
+        let mut registry = Registry::default();
+        for change in [
+            Change::Found { cluster: ClusterId([1; 20]), node: record(1) },
+            Change::AddNode { node: record(2), epoch: Epoch(0), claims: Vec::new() },
+        ] {
+            assert!(!matches!(registry.apply(&change), Outcome::Refused(_)), "{change:?}");
+        }
+        let mut count = |level, is_sharded| {
+            registry.format_level = level;
+            let view = View::initial(record(1).id, &Arc::new(registry.clone()));
+            receivers(&view, &Published { channel: "news".into(), message: Vec::new(), is_sharded }).count()
+        };
+        assert_eq!(count(FormatLevel::SHARD_MESSAGES, true), 0);
+        assert_eq!(count(FormatLevel::SHARD_MESSAGES, false), 1);
+        assert_eq!(count(FormatLevel::FIRST, true), 1);
     }
 
     #[tokio::test(flavor = "current_thread")]

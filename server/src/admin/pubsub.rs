@@ -1,5 +1,6 @@
 //! SUBSCRIBE UNSUBSCRIBE PSUBSCRIBE PUNSUBSCRIBE PUBLISH PUBSUB, the same commands for shard channels
-//! (SSUBSCRIBE …), and MONITOR. In a cluster a message reaches the subscribers on all nodes.
+//! (SSUBSCRIBE …), and MONITOR. In a cluster a message reaches the subscribers on all nodes, and the
+//! message of a shard channel reaches those on the nodes of its shard.
 
 use std::sync::atomic::Ordering;
 
@@ -11,6 +12,7 @@ use holdfast_replication::Published;
 use super::context::{Next, NodeContext};
 use crate::client::message_queue::Publication;
 use crate::client::pubsub::SubscriptionKind;
+use crate::client::shard_channels;
 
 /// `SUBSCRIBE channel [channel …]`
 pub fn subscribe(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
@@ -34,7 +36,15 @@ pub fn punsubscribe(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next
 
 /// `SSUBSCRIBE channel [channel …]`: subscribes to channels of the shard that serves the channel's slot
 pub fn ssubscribe(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    subscribe_to(context, SubscriptionKind::ShardChannel, b"ssubscribe")
+    let next = subscribe_to(context, SubscriptionKind::ShardChannel, b"ssubscribe");
+    // The slot may have moved since this request was routed, before the subscription could be found.
+    if let Some(cluster) = &context.node.cluster
+        && context.node.replica_set().is_none()
+        && shard_channels::has_left(&cluster.view(), context.call.arguments[1])
+    {
+        shard_channels::request_check(&context.session.info);
+    }
+    next
 }
 
 /// `SUNSUBSCRIBE [channel …]`

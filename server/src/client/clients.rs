@@ -98,6 +98,8 @@ pub struct ClientInfo {
     pub tracking: TrackingFlags,
     /// The connection is to be closed.
     pub killed: AtomicBool,
+    /// The slot of one of the client's shard channels may have left this node's shard.
+    pub must_check_shard_channels: AtomicBool,
     /// The client has connected to the `service-port` of this member or of another member.
     pub via_service_port: bool,
     /// The state that only a client of `service-port` needs.
@@ -589,6 +591,7 @@ impl Clients {
             mail: Mailbox::default(),
             tracking: TrackingFlags::default(),
             killed: AtomicBool::new(false),
+            must_check_shard_channels: AtomicBool::new(false),
             via_service_port: false,
             service: ServiceFlags::default(),
             receipts: Receipts::default(),

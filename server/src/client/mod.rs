@@ -41,3 +41,5 @@ pub(crate) mod writer_numbers;
 pub mod session;
 /// MONITOR.
 pub(crate) mod monitors;
+/// Ends subscriptions to shard channels whose slots have moved.
+pub(crate) mod shard_channels;

@@ -198,6 +198,14 @@ impl Channels {
         names.cloned().collect()
     }
 
+    /// The subscribers of the shard channels for which `is_meant` is true. A client is listed once for each
+    /// such channel.
+    pub fn shard_subscribers(&self, is_meant: impl Fn(&[u8]) -> bool) -> Vec<Arc<ClientInfo>> {
+        let state = self.state.read();
+        let channels = state.sharded.iter().filter(|(name, _)| is_meant(name));
+        channels.flat_map(|(_, clients)| clients.iter().cloned()).collect()
+    }
+
     /// How many clients are subscribed to the channel by its name.
     pub fn count_by_name(&self, channel: &[u8], is_sharded: bool) -> usize {
         self.state.read().by_name(is_sharded).get(channel).map_or(0, Vec::len)

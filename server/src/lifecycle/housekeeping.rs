@@ -13,8 +13,8 @@ use holdfast_storage::store::MissingFile;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::defrag::Defrag;
-use crate::client::client_memory;
 use crate::client::key_events::Recorder;
+use crate::client::{client_memory, shard_channels};
 use crate::cluster::route;
 use crate::config::MaxmemoryPolicy;
 use crate::node::Node;
@@ -101,6 +101,16 @@ fn expire_for_a_while(node: &Node, turn: &TurnState, scratch: &mut Scratch, slot
     }
     turn.end();
     last
+}
+
+/// Ends subscriptions to shard channels whenever their slots leave this node's shard. A replica set has only
+/// one shard, so its subscriptions never end this way.
+pub async fn follow_shard_channels(node: Arc<Node>) {
+    let Some(cluster) = node.cluster.as_ref().filter(|_| node.replica_set().is_none()) else { return };
+    let mut changes = cluster.role_changes();
+    while changes.changed().await.is_ok() {
+        shard_channels::request_checks(&node.channels, &cluster.view());
+    }
 }
 
 /// Once a second: measures memory and rates, closes idle clients, and starts a checkpoint when one is due.

@@ -454,6 +454,7 @@ fn serve(
         tokio::spawn(long_work::watch(node.clone(), senders.clone()));
         tokio::spawn(housekeeping::once_a_second(node.clone()));
         tokio::spawn(housekeeping::take_checkpoints(node.clone(), checkpoints));
+        tokio::spawn(housekeeping::follow_shard_channels(node.clone()));
         tokio::spawn(housekeeping::scrub(node.clone()));
         tokio::spawn(upload::look_after(node.clone()));
         shown.begin(node.clone());

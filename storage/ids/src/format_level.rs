@@ -24,6 +24,9 @@ impl FormatLevel {
     pub const DOCUMENTS: Self = Self(2);
     /// Version 1.1: the messages with which nodes test the network path to a master (echoes).
     pub const ECHOES: Self = Self(2);
+    /// Version 1.1: a node ends the subscriptions to shard channels whose slots have left its shard, so
+    /// messages of these channels need not go to other shards.
+    pub const SHARD_MESSAGES: Self = Self(2);
     const NEWEST: Self = Self::DOCUMENTS;
     /// The level of the later version that tests simulate.
     pub const PLAYED: Self = Self(Self::NEWEST.0 + 1);

@@ -10,6 +10,8 @@ use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::process::Node;
 use holdfast_test_support::wait::{TIMEOUT, wait_until};
 
+use crate::slot_migration::migrations::move_slots;
+
 const SUITE: Suite = crate::suite("pubsub");
 
 /// Everything that the clients of the scenario receive, in order.
@@ -215,6 +217,30 @@ fn shard_channel_messages_reach_all_nodes_of_the_shard() {
     cluster.ask(master, &["SPUBLISH", &channel, "last"]);
     for subscriber in &mut subscribers {
         assert_eq!(subscriber.read().expect("a message").array()[2].text(), "last");
+    }
+}
+
+#[test]
+fn a_shard_subscription_ends_when_its_slot_moves() {
+    let cluster = ClusterUnderTest::formed(SUITE, "moved", &[]);
+    let (master, replica) = cluster.shards(0)[0];
+    let target = cluster.shards(0)[1].0;
+    let [moving, staying] = ["moving", "staying"].map(|name| cluster.key_served_by(master, name));
+    let mut subscribers = [master, replica].map(|node| cluster.client(node));
+    subscribers[1].call(&["HELLO", "3"]);
+    for subscriber in &mut subscribers {
+        subscriber.call(&["SSUBSCRIBE", &moving]);
+        subscriber.call(&["SSUBSCRIBE", &staying]);
+    }
+    let slot = cluster.ask(master, &["CLUSTER", "KEYSLOT", &moving]).integer() as u16;
+    move_slots(&cluster, master, target, slot, slot);
+    for subscriber in &mut subscribers {
+        assert_eq!(subscriber.read().expect("a notice").flat(), format!("sunsubscribe {moving} 1"));
+    }
+    assert_eq!(cluster.ask(master, &["PUBSUB", "SHARDCHANNELS"]).flat(), staying);
+    assert_eq!(cluster.ask(master, &["SPUBLISH", &staying, "still"]), Reply::Integer(1));
+    for subscriber in &mut subscribers {
+        assert_eq!(subscriber.read().expect("a message").flat(), format!("smessage {staying} still"));
     }
 }
 

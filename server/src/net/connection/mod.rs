@@ -210,6 +210,9 @@ impl Connection {
         }
         while !self.input_is_over {
             let unread = self.unread.len();
+            if self.session.info.must_check_shard_channels.load(Ordering::Relaxed) {
+                self.check_shard_channels();
+            }
             self.take_in_mail().await?;
             // `take_in_mail` may have read input already, and `event` would not wake up for that input.
             let event = if self.unread.len() > unread { Event::Woken } else { self.event().await? };
@@ -380,6 +383,16 @@ impl Connection {
                     }
                 }
             }
+        }
+    }
+
+    #[cold]
+    fn check_shard_channels(&mut self) {
+        // Clear the flag before the view is read, so that a later change of the view sets it again.
+        self.session.info.must_check_shard_channels.swap(false, Ordering::AcqRel);
+        let node = &self.worker.node;
+        if let Some(cluster) = &node.cluster {
+            self.session.end_moved_subscriptions(&node.channels, &cluster.view());
         }
     }
 
