@@ -1,4 +1,4 @@
-//! `holdfast cluster rebalance`, `add` and `drain`: migrate slots from masters with too many to masters with
+//! `holdfast cluster rebalance` and `drain`: migrate slots from masters with too many to masters with
 //! too few, while all of them serve. Without `--force`, no slots move to a shard with fewer copies.
 
 use std::collections::BTreeMap;
@@ -8,18 +8,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_cluster::slots::slot_plan::{self, PlannedMigration};
-use holdfast_ids::Cause;
-use holdfast_server::health::placement::master_for;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::copies::{Route, Shortfall, find_shortfall};
-use super::forming::retry;
 use crate::archives::{Position, bring_up_to_date};
-use crate::client::errors::Failure;
-use crate::client::login::Login;
 use crate::client::named_node::NamedNode;
-use crate::client::nodes::{NodeClient, NodeLine, parse_address};
-use crate::status;
+use crate::client::nodes::{NodeClient, NodeLine};
 use crate::wait::{NO_TIMEOUT, wait_until};
 
 /// Number of slots that one CLUSTER MIGRATESLOTS command moves. The progress bar advances after each command.
@@ -29,9 +23,7 @@ const SLOTS_PER_LETTER: usize = 256;
 /// Number of slots of a cluster.
 const SLOTS: usize = holdfast_ids::SLOT_COUNT as usize;
 /// Time between two polls of a migration.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a new node may take to become a member of the cluster.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Arguments of `holdfast cluster rebalance`.
 #[derive(Args)]
@@ -51,7 +43,7 @@ pub struct RebalanceArguments {
 
 /// The `--force` option, which all commands that move slots accept.
 #[derive(Args, Clone, Copy)]
-struct CopiesOption {
+pub(super) struct CopiesOption {
     /// Move slots even to a shard that keeps fewer copies of the data, or keeps its copies on fewer machines
     #[arg(long)]
     force: bool,
@@ -59,27 +51,9 @@ struct CopiesOption {
 
 impl CopiesOption {
     /// Calls [`find_shortfall`], unless the operator has accepted fewer copies with `--force`.
-    fn shortfall(self, cluster: &NamedNode, routes: &[Route<'_>]) -> Result<Option<Shortfall>> {
+    pub(super) fn shortfall(self, cluster: &NamedNode, routes: &[Route<'_>]) -> Result<Option<Shortfall>> {
         if self.force { Ok(None) } else { find_shortfall(cluster, routes) }
     }
-}
-
-/// Arguments of `holdfast cluster add`.
-#[derive(Args)]
-pub struct AddArguments {
-    #[command(flatten)]
-    cluster: NamedNode,
-    /// The new node: it must run, be empty, and have the cluster's secret
-    #[arg(value_name = "HOST:PORT")]
-    node: String,
-    /// In a cluster: add the node as a replica of a master whose existing copies are on other machines
-    #[arg(long)]
-    replica: bool,
-    /// In a cluster: add the node as a replica of this master
-    #[arg(long, value_name = "HOST:PORT")]
-    replica_of: Option<String>,
-    #[command(flatten)]
-    copies: CopiesOption,
 }
 
 /// Arguments of `holdfast cluster drain`.
@@ -128,196 +102,13 @@ pub fn rebalance(arguments: &RebalanceArguments, out: &mut dyn Write) -> Result<
     plan.carry_out(cluster, *copies, out)
 }
 
-/// Makes a node a member of the cluster, and gives it its share of the slots, or a master to replicate. A
-/// master that still lacks replicas becomes a member without slots.
-///
-/// # Errors
-/// As [`rebalance`], and when the node does not join.
-pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
-    let AddArguments { cluster, node, replica, replica_of, copies } = arguments;
-    let is_replica = *replica || replica_of.is_some();
-    let (host, port) = parse_address(node)?;
-    let mut new = NodeClient::connect(&host, port, &cluster.login).context(
-        "the new node must be running, and must have the same login in its own configuration (requirepass, or a `user` line)",
-    )?;
-    new.check_own_port()?;
-    let id: String = new.call(&["CLUSTER", "MYID"])?;
-    // Use a longer timeout, because the next commands wait for the node's disk and for the metadata group.
-    new.set_answer_timeout(JOIN_TIMEOUT)?;
-    let mut known = cluster.connect()?;
-    ensure!(
-        known
-            .fields(&["CLUSTER", "INFO"])?
-            .get("cluster_down_reason")
-            .is_none_or(|it| it != Cause::Minority.name()),
-        "{} hears no majority of the voters (the nodes that decide on changes to the cluster), and no \
-         node can join without that majority. Nothing was changed. `holdfast status` says what to do",
-        known.address
-    );
-    let is_replica_set = known.replica_set()?.is_some();
-    let is_witness = new.cluster_nodes()?.iter().any(|node| node.has("myself") && node.has("witness"));
-    ensure!(
-        !(is_witness && is_replica),
-        "{node} has `witness yes`, so it cannot be a replica: leave out --replica"
-    );
-    let named_master =
-        replica_of.as_ref().map(|address| master_at(&mut known, address, &cluster.login)).transpose()?;
-    if is_replica_set {
-        let lines = known.cluster_nodes()?;
-        let master = lines.iter().find(|line| !line.slots.is_empty()).with_context(|| {
-            format!(
-                "{} is not a member of a formed replica set. Nothing was changed. Name a member of an \
-                 existing replica set, or run holdfast cluster create",
-                known.address
-            )
-        })?;
-        ensure!(
-            is_witness || !master.has("fail"),
-            "the master {} has failed, so there is nothing to copy from. Nothing was changed. `holdfast status` says what to do",
-            master.address()
-        );
-    }
-    let is_member = |known: &mut NodeClient| -> Result<bool> {
-        let nodes = known.cluster_nodes()?;
-        Ok(nodes.iter().any(|node| node.id == id))
-    };
-    // Wait until both nodes agree on the membership: after a FORGET, one may lag for a moment.
-    let known_id: String = known.call(&["CLUSTER", "MYID"])?;
-    let mut has_joined = false;
-    wait_until(JOIN_TIMEOUT / 3, POLL_INTERVAL, || {
-        let is_listed = is_member(&mut known)?;
-        let knows = new.cluster_nodes()?.iter().any(|node| node.id == known_id);
-        has_joined = is_listed && knows;
-        Ok(is_listed == knows)
-    })?;
-    if !has_joined {
-        ensure!(
-            !is_replica_set || new.cluster_nodes()?.iter().all(|line| line.id != id || line.slots.is_empty()),
-            "{node} is the master of a replica set of its own. Nothing was changed. Start the new member with an empty directory"
-        );
-        // Every master must have the same function libraries. Otherwise clients could no longer call their
-        // functions after a slot has migrated.
-        if !is_replica_set && new.replica_set()?.is_none() {
-            match copy_functions(&mut known, &mut new) {
-                // With `min-replicas-to-write`, the node accepts no write until it has replicas. The
-                // functions are then copied later, before the node gets its first slots.
-                Err(error) if Failure::of(&error).has_code(&["NOREPLICAS"]) => {}
-                copied => copied?,
-            }
-        }
-        let was_alone = known.cluster_nodes()?.len() == 1;
-        known.set_answer_timeout(JOIN_TIMEOUT)?;
-        known.meet(&mut new)?;
-        // Wait until the new node also knows that it is a member, because slots can only move to a node that
-        // reports itself as a master of this cluster. If the node named with `--node` is a lone node without
-        // keys, that node is the one that joins.
-        let is_serving = wait_until(JOIN_TIMEOUT, POLL_INTERVAL, || {
-            Ok(is_member(&mut known)?
-                && serves(&mut new, known.cluster_nodes()?.len())?
-                && (!was_alone || serves(&mut known, 2)?))
-        })?;
-        ensure!(is_serving, "{node} has not joined the cluster; its log says why");
-        writeln!(
-            out,
-            "{node} is a member of the {}",
-            if is_replica_set { "replica set" } else { "cluster" }
-        )?;
-    }
-    if is_witness {
-        return Ok(writeln!(
-            out,
-            "{node} is a witness: it holds no data, and becomes a voter when the cluster needs one"
-        )?);
-    }
-    if is_replica || is_replica_set {
-        // If this command is repeated, it must not move the node away from its current master, which may have
-        // no other replica.
-        let own = new.cluster_nodes()?.into_iter().find(|line| line.id == id);
-        if let Some(present) = own.and_then(|line| line.master).filter(|_| has_joined) {
-            ensure!(
-                named_master.is_none_or(|named| named == present),
-                "{node} is a replica of another master. Nothing was changed. To give that replica a \
-                 different master, send it CLUSTER REPLICATE"
-            );
-            return Ok(writeln!(out, "{node} is a replica already")?);
-        }
-        return follow_a_master(cluster, &mut new, &id, named_master.as_deref(), out);
-    }
-    let plan = Plan::for_cluster(cluster, &[])?;
-    match copies.shortfall(cluster, &plan.routes())? {
-        None => plan.carry_out(cluster, *copies, out),
-        Some(shortfall) => Ok(writeln!(
-            out,
-            "no slots were moved yet: {shortfall}\nThen move the slots: holdfast cluster rebalance"
-        )?),
-    }
-}
-
 /// Gives `target` the libraries of functions that `source` has.
-fn copy_functions(source: &mut NodeClient, target: &mut NodeClient) -> Result<()> {
+pub(super) fn copy_functions(source: &mut NodeClient, target: &mut NodeClient) -> Result<()> {
     let functions: Vec<u8> = source.call(&["FUNCTION", "DUMP"])?;
     if functions == target.call::<Vec<u8>>(&["FUNCTION", "DUMP"])? {
         return Ok(());
     }
     target.call_with(&["FUNCTION", "RESTORE"], &[&functions, b"REPLACE"])
-}
-
-/// The id of the master at this address.
-fn master_at(known: &mut NodeClient, address: &str, login: &Login) -> Result<String> {
-    let id: String = NodeClient::at(address, login)?.call(&["CLUSTER", "MYID"])?;
-    let is_replica_set = known.replica_set()?.is_some();
-    let is_master = |line: &NodeLine| line.master.is_none() && !(is_replica_set && line.slots.is_empty());
-    ensure!(
-        known.cluster_nodes()?.iter().any(|line| line.id == id && is_master(line)),
-        "{address} is not a master of this cluster. Nothing was changed. `holdfast status` lists the masters"
-    );
-    Ok(id)
-}
-
-/// Makes a new member a replica of the master with the id `named`, or else of the master that needs it most.
-fn follow_a_master(
-    cluster: &NamedNode,
-    new: &mut NodeClient,
-    id: &str,
-    named: Option<&str>,
-    out: &mut dyn Write,
-) -> Result<()> {
-    let nodes = status::ask(&cluster.host, cluster.port, &cluster.login)?.nodes;
-    let with_id = |id: &str| nodes.iter().find(|node| node.id == id);
-    let own = with_id(id).context("the new node has left the cluster again; its log says why")?;
-    let master = named.map_or_else(|| master_for(&nodes, own), with_id).context("no master answers")?;
-    new.call::<()>(&["CLUSTER", "REPLICATE", &master.id])?;
-    // Wait until the node named on the command line knows about the new replica. The operator's next command
-    // will ask that node, which must not mistake the replica for an empty master.
-    retry(JOIN_TIMEOUT, || {
-        let lines = cluster.connect()?.cluster_nodes()?;
-        ensure!(
-            lines.iter().any(|line| line.id == id && line.master.is_some()),
-            "{} is a replica, but not all nodes know that yet: check with holdfast status",
-            new.address
-        );
-        Ok(())
-    })?;
-    writeln!(
-        out,
-        "{} is a replica of {} now; it copies its data from that master",
-        new.address, master.address
-    )?;
-    if master.slots.is_empty() {
-        writeln!(
-            out,
-            "{} has no slots yet. When it has all its replicas, run holdfast cluster rebalance",
-            master.address
-        )?;
-    }
-    Ok(())
-}
-
-/// Whether `node` knows at least `node_count` nodes, and reports that the cluster serves. The count is needed
-/// because the node may also serve as a cluster of one, before it joins.
-fn serves(node: &mut NodeClient, node_count: usize) -> Result<bool> {
-    let is_ok = node.fields(&["CLUSTER", "INFO"])?.get("cluster_state").is_some_and(|state| state == "ok");
-    Ok(is_ok && node.cluster_nodes()?.len() >= node_count)
 }
 
 /// Migrates all slots of a master to the others.
@@ -345,13 +136,13 @@ pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
 }
 
 /// The migrations after which each master has its share.
-struct Plan {
+pub(super) struct Plan {
     masters: Vec<Master>,
     migrations: Vec<PlannedMigration>,
 }
 
 impl Plan {
-    fn for_cluster(cluster: &NamedNode, weights: &[(String, f64)]) -> Result<Self> {
+    pub(super) fn for_cluster(cluster: &NamedNode, weights: &[(String, f64)]) -> Result<Self> {
         let mut known = cluster.connect()?;
         if let Some(name) = known.replica_set()? {
             bail!(
@@ -364,7 +155,7 @@ impl Plan {
     }
 
     /// The source master and the target master of each migration.
-    fn routes(&self) -> Vec<Route<'_>> {
+    pub(super) fn routes(&self) -> Vec<Route<'_>> {
         let node = |index: usize| &self.masters[index].node;
         self.migrations.iter().map(|one| Route { from: node(one.from), to: node(one.to) }).collect()
     }
@@ -386,7 +177,12 @@ impl Plan {
         Ok(writeln!(out, "{count} slots would be moved")?)
     }
 
-    fn carry_out(&self, cluster: &NamedNode, copies: CopiesOption, out: &mut dyn Write) -> Result<()> {
+    pub(super) fn carry_out(
+        &self,
+        cluster: &NamedNode,
+        copies: CopiesOption,
+        out: &mut dyn Write,
+    ) -> Result<()> {
         let Some(count) = self.print(out)? else { return Ok(()) };
         let routes = self.routes();
         check_copies(cluster, copies, &routes).context("no slots were moved")?;

@@ -4,8 +4,10 @@
 mod accept_loss;
 /// Checks that a migration leaves its slots with as many copies as they have now.
 mod copies;
-/// `rebalance`, `add` and `drain`: migrate slots between masters.
+/// `rebalance` and `drain`: migrate slots between masters.
 mod balance;
+/// `add`: makes an empty node a member.
+mod add;
 /// `check-restart`: whether nodes may be restarted one after the other.
 mod check_restart;
 /// `remove`: removes a member.
@@ -41,10 +43,9 @@ enum ClusterVerb {
     Create(create::CreateArguments),
     /// Spread the slots evenly over the masters, while they serve
     Rebalance(balance::RebalanceArguments),
-    /// Add a member to a replica set, or a replica or a master to a cluster. In a cluster, a replica must be
-    /// on a different machine than its master, and a new master gets its share of the slots only if those
-    /// slots keep their number of copies
-    Add(balance::AddArguments),
+    /// Add a member to a replica set, or a replica or a master to a cluster. In a cluster, a new master gets
+    /// its share of the slots only if those slots keep their number of copies and of machines
+    Add(add::AddArguments),
     /// Remove a replica, a witness, or a master without slots, whether it runs or not
     Remove(remove::RemoveArguments),
     /// Keep only these members of a replica set, and remove the others
@@ -71,7 +72,7 @@ pub fn cluster(arguments: &ClusterArguments, input: &mut dyn BufRead, out: &mut 
     match &arguments.verb {
         ClusterVerb::Create(arguments) => create::create(arguments, out),
         ClusterVerb::Rebalance(arguments) => balance::rebalance(arguments, out),
-        ClusterVerb::Add(arguments) => balance::add(arguments, out),
+        ClusterVerb::Add(arguments) => add::add(arguments, out),
         ClusterVerb::Remove(arguments) => remove::remove(arguments, out),
         ClusterVerb::Shrink(arguments) => shrink::shrink(arguments, out),
         ClusterVerb::Drain(arguments) => balance::drain(arguments, out),

@@ -1,0 +1,222 @@
+//! `holdfast cluster add`: makes an empty node a member of a replica set or of a cluster.
+
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use holdfast_ids::Cause;
+use holdfast_server::health::placement::master_for;
+
+use super::balance::{CopiesOption, POLL_INTERVAL, Plan, copy_functions};
+use super::forming::retry;
+use crate::client::errors::Failure;
+use crate::client::login::Login;
+use crate::client::named_node::NamedNode;
+use crate::client::nodes::{NodeClient, NodeLine, parse_address};
+use crate::status;
+use crate::wait::wait_until;
+
+/// How long a new node may take to become a member of the cluster.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Arguments of `holdfast cluster add`.
+#[derive(Args)]
+pub struct AddArguments {
+    #[command(flatten)]
+    cluster: NamedNode,
+    /// The new node: it must run, be empty, and have the cluster's secret
+    #[arg(value_name = "HOST:PORT")]
+    node: String,
+    /// In a cluster: add the node as a replica, preferably of a master that has no copy on the node's machine
+    #[arg(long)]
+    replica: bool,
+    /// In a cluster: add the node as a replica of this master
+    #[arg(long, value_name = "HOST:PORT")]
+    replica_of: Option<String>,
+    #[command(flatten)]
+    copies: CopiesOption,
+}
+
+/// Makes a node a member of the cluster, and gives it its share of the slots, or a master to replicate. A
+/// master that still lacks replicas becomes a member without slots.
+///
+/// # Errors
+/// As [`super::balance::rebalance`], and when the node does not join.
+pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
+    let AddArguments { cluster, node, replica, replica_of, copies } = arguments;
+    let is_replica = *replica || replica_of.is_some();
+    let (host, port) = parse_address(node)?;
+    let mut new = NodeClient::connect(&host, port, &cluster.login).context(
+        "the new node must be running, and must have the same login in its own configuration (requirepass, or a `user` line)",
+    )?;
+    new.check_own_port()?;
+    let id: String = new.call(&["CLUSTER", "MYID"])?;
+    // Use a longer timeout, because the next commands wait for the node's disk and for the metadata group.
+    new.set_answer_timeout(JOIN_TIMEOUT)?;
+    let mut known = cluster.connect()?;
+    ensure!(
+        known
+            .fields(&["CLUSTER", "INFO"])?
+            .get("cluster_down_reason")
+            .is_none_or(|it| it != Cause::Minority.name()),
+        "{} hears no majority of the voters (the nodes that decide on changes to the cluster), and no \
+         node can join without that majority. Nothing was changed. `holdfast status` says what to do",
+        known.address
+    );
+    let is_replica_set = known.replica_set()?.is_some();
+    let is_witness = new.cluster_nodes()?.iter().any(|node| node.has("myself") && node.has("witness"));
+    ensure!(
+        !(is_witness && is_replica),
+        "{node} has `witness yes`, so it cannot be a replica: leave out --replica"
+    );
+    let named_master =
+        replica_of.as_ref().map(|address| master_at(&mut known, address, &cluster.login)).transpose()?;
+    if is_replica_set {
+        let lines = known.cluster_nodes()?;
+        let master = lines.iter().find(|line| !line.slots.is_empty()).with_context(|| {
+            format!(
+                "{} is not a member of a formed replica set. Nothing was changed. Name a member of an \
+                 existing replica set, or run holdfast cluster create",
+                known.address
+            )
+        })?;
+        ensure!(
+            is_witness || !master.has("fail"),
+            "the master {} has failed, so there is nothing to copy from. Nothing was changed. `holdfast status` says what to do",
+            master.address()
+        );
+    }
+    let is_member = |known: &mut NodeClient| -> Result<bool> {
+        let nodes = known.cluster_nodes()?;
+        Ok(nodes.iter().any(|node| node.id == id))
+    };
+    // Wait until both nodes agree on the membership: after a FORGET, one may lag for a moment.
+    let known_id: String = known.call(&["CLUSTER", "MYID"])?;
+    let mut has_joined = false;
+    wait_until(JOIN_TIMEOUT / 3, POLL_INTERVAL, || {
+        let is_listed = is_member(&mut known)?;
+        let knows = new.cluster_nodes()?.iter().any(|node| node.id == known_id);
+        has_joined = is_listed && knows;
+        Ok(is_listed == knows)
+    })?;
+    if !has_joined {
+        ensure!(
+            !is_replica_set || new.cluster_nodes()?.iter().all(|line| line.id != id || line.slots.is_empty()),
+            "{node} is the master of a replica set of its own. Nothing was changed. Start the new member with an empty directory"
+        );
+        // Every master must have the same function libraries. Otherwise clients could no longer call their
+        // functions after a slot has migrated.
+        if !is_replica_set && new.replica_set()?.is_none() {
+            match copy_functions(&mut known, &mut new) {
+                // With `min-replicas-to-write`, the node accepts no write until it has replicas. The
+                // functions are then copied later, before the node gets its first slots.
+                Err(error) if Failure::of(&error).has_code(&["NOREPLICAS"]) => {}
+                copied => copied?,
+            }
+        }
+        let was_alone = known.cluster_nodes()?.len() == 1;
+        known.set_answer_timeout(JOIN_TIMEOUT)?;
+        known.meet(&mut new)?;
+        // Wait until the new node also knows that it is a member, because slots can only move to a node that
+        // reports itself as a master of this cluster. If the node named with `--node` is a lone node without
+        // keys, that node is the one that joins.
+        let is_serving = wait_until(JOIN_TIMEOUT, POLL_INTERVAL, || {
+            Ok(is_member(&mut known)?
+                && serves(&mut new, known.cluster_nodes()?.len())?
+                && (!was_alone || serves(&mut known, 2)?))
+        })?;
+        ensure!(is_serving, "{node} has not joined the cluster; its log says why");
+        writeln!(
+            out,
+            "{node} is a member of the {}",
+            if is_replica_set { "replica set" } else { "cluster" }
+        )?;
+    }
+    if is_witness {
+        return Ok(writeln!(
+            out,
+            "{node} is a witness: it holds no data, and becomes a voter when the cluster needs one"
+        )?);
+    }
+    if is_replica || is_replica_set {
+        // If this command is repeated, it must not move the node away from its current master, which may have
+        // no other replica.
+        let own = new.cluster_nodes()?.into_iter().find(|line| line.id == id);
+        if let Some(present) = own.and_then(|line| line.master).filter(|_| has_joined) {
+            ensure!(
+                named_master.is_none_or(|named| named == present),
+                "{node} is a replica of another master. Nothing was changed. To give that replica a \
+                 different master, send it CLUSTER REPLICATE"
+            );
+            return Ok(writeln!(out, "{node} is a replica already")?);
+        }
+        return follow_a_master(cluster, &mut new, &id, named_master.as_deref(), out);
+    }
+    let plan = Plan::for_cluster(cluster, &[])?;
+    match copies.shortfall(cluster, &plan.routes())? {
+        None => plan.carry_out(cluster, *copies, out),
+        Some(shortfall) => Ok(writeln!(
+            out,
+            "no slots were moved yet: {shortfall}\nThen move the slots: holdfast cluster rebalance"
+        )?),
+    }
+}
+
+/// The id of the master at this address.
+fn master_at(known: &mut NodeClient, address: &str, login: &Login) -> Result<String> {
+    let id: String = NodeClient::at(address, login)?.call(&["CLUSTER", "MYID"])?;
+    let is_replica_set = known.replica_set()?.is_some();
+    let is_master = |line: &NodeLine| line.master.is_none() && !(is_replica_set && line.slots.is_empty());
+    ensure!(
+        known.cluster_nodes()?.iter().any(|line| line.id == id && is_master(line)),
+        "{address} is not a master of this cluster. Nothing was changed. `holdfast status` lists the masters"
+    );
+    Ok(id)
+}
+
+/// Makes a new member a replica of the master with the id `named`, or else of the master that needs it most.
+fn follow_a_master(
+    cluster: &NamedNode,
+    new: &mut NodeClient,
+    id: &str,
+    named: Option<&str>,
+    out: &mut dyn Write,
+) -> Result<()> {
+    let nodes = status::ask(&cluster.host, cluster.port, &cluster.login)?.nodes;
+    let with_id = |id: &str| nodes.iter().find(|node| node.id == id);
+    let own = with_id(id).context("the new node has left the cluster again; its log says why")?;
+    let master = named.map_or_else(|| master_for(&nodes, own), with_id).context("no master answers")?;
+    new.call::<()>(&["CLUSTER", "REPLICATE", &master.id])?;
+    // Wait until the node named on the command line knows about the new replica. The operator's next command
+    // will ask that node, which must not mistake the replica for an empty master.
+    retry(JOIN_TIMEOUT, || {
+        let lines = cluster.connect()?.cluster_nodes()?;
+        ensure!(
+            lines.iter().any(|line| line.id == id && line.master.is_some()),
+            "{} is a replica, but not all nodes know that yet: check with holdfast status",
+            new.address
+        );
+        Ok(())
+    })?;
+    writeln!(
+        out,
+        "{} is a replica of {} now; it copies its data from that master",
+        new.address, master.address
+    )?;
+    if master.slots.is_empty() {
+        writeln!(
+            out,
+            "{} has no slots yet. When it has all its replicas, run holdfast cluster rebalance",
+            master.address
+        )?;
+    }
+    Ok(())
+}
+
+/// Whether `node` knows at least `node_count` nodes, and reports that the cluster serves. The count is needed
+/// because the node may also serve as a cluster of one, before it joins.
+fn serves(node: &mut NodeClient, node_count: usize) -> Result<bool> {
+    let is_ok = node.fields(&["CLUSTER", "INFO"])?.get("cluster_state").is_some_and(|state| state == "ok");
+    Ok(is_ok && node.cluster_nodes()?.len() >= node_count)
+}
