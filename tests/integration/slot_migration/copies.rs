@@ -76,3 +76,30 @@ fn no_slot_moves_from_or_to_a_master_that_lacks_the_replicas_of_min_replicas_to_
         });
     }
 }
+
+#[test]
+fn whole_shards_join_and_leave_and_a_drained_shard_gets_no_slots_meanwhile() {
+    let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "shards", 0, &[]);
+    let nodes = ["a", "b", "a", "b", "a", "b"].map(|machine| start_on(&mut cluster, machine));
+    let [first, first_replica, second, second_replica, third, third_replica] = &nodes;
+    let run = |line: &str| tool(&format!("cluster {line} --node {first}"));
+    tool(&format!("cluster create {first} {first_replica}")).unwrap();
+    assert!(cluster.ask(0, &["SET", "key", "kept"]).is_ok());
+
+    assert_has(&run(&format!("add {second} --with-replica {second}")).unwrap_err(), &["named twice"]);
+    let add_second = format!("add {second} --with-replica {second_replica}");
+    assert_has(&run(&add_second).unwrap(), &["8192 slots were moved"]);
+    assert_has(&run(&add_second).unwrap(), &["is a replica already", "no slots have to move"]);
+    run(&format!("drain {second}")).unwrap();
+    run(&format!("add {third} --with-replica {third_replica}")).unwrap();
+    assert_eq!([0, 2, 4].map(|node| slot_count(&cluster, node)), [8192, 0, 8192]);
+
+    // The command is sent to a node that leaves, and names the shard by its replica.
+    let text = tool(&format!("cluster remove --shard {third_replica} --node {third}")).unwrap();
+    assert_has(&text, &[&format!("{third} is no longer"), &format!("{third_replica} is no longer")]);
+    assert_eq!([0, 2].map(|node| slot_count(&cluster, node)), [16_384, 0]);
+    run(&format!("remove --shard {second}")).unwrap();
+    assert_eq!(cluster.ask(0, &["CLUSTER", "NODES"]).text().lines().count(), 2);
+    assert_eq!(cluster.ask(0, &["GET", "key"]).text(), "kept");
+    assert_has(&run(&format!("remove --shard {first}")).unwrap_err(), &["no node of another shard"]);
+}

@@ -1,14 +1,16 @@
-//! `holdfast cluster add`: makes an empty node a member of a replica set or of a cluster.
+//! `holdfast cluster add`: makes an empty node a member of a replica set or of a cluster, or adds a whole shard.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_ids::Cause;
 use holdfast_server::health::placement::master_for;
+use holdfast_server::health::report::Node;
 
-use super::balance::{CopiesOption, POLL_INTERVAL, Plan, copy_functions};
+use super::balance::{CopiesOption, Goal, POLL_INTERVAL, Plan, copy_functions};
 use super::forming::retry;
 use crate::client::errors::Failure;
 use crate::client::login::Login;
@@ -34,6 +36,10 @@ pub struct AddArguments {
     /// In a cluster: add the node as a replica of this master
     #[arg(long, value_name = "HOST:PORT")]
     replica_of: Option<String>,
+    /// In a cluster: add a whole shard, with the new node as its master and this node as a replica. Repeat the
+    /// option for each replica
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["replica", "replica_of"])]
+    with_replica: Vec<String>,
     #[command(flatten)]
     copies: CopiesOption,
 }
@@ -44,8 +50,84 @@ pub struct AddArguments {
 /// # Errors
 /// As [`super::balance::rebalance`], and when the node does not join.
 pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
-    let AddArguments { cluster, node, replica, replica_of, copies } = arguments;
-    let is_replica = *replica || replica_of.is_some();
+    let AddArguments { cluster, node, replica, replica_of, with_replica, copies } = arguments;
+    if !with_replica.is_empty() {
+        check_new_shard(cluster, node, with_replica)?;
+    }
+    let role = match replica_of {
+        Some(master) => Role::ReplicaOf(master),
+        None if *replica => Role::Replica,
+        None => Role::Default,
+    };
+    let Some(id) = join(cluster, node, role, out)? else { return Ok(()) };
+    let master =
+        if with_replica.is_empty() { id } else { join_replicas(cluster, id, node, with_replica, out)? };
+    let plan = Plan::for_cluster(cluster, Goal::Fill(&master))?;
+    match copies.shortfall(cluster, &plan.routes())? {
+        None => plan.carry_out(cluster, *copies, out),
+        Some(shortfall) if with_replica.is_empty() => Ok(writeln!(
+            out,
+            "no slots were moved yet: {shortfall}\nThen move the slots: holdfast cluster rebalance"
+        )?),
+        Some(shortfall) => {
+            bail!("the shard was added, but no slots were moved: {shortfall}\nThen run this command again")
+        }
+    }
+}
+
+/// The role that the operator has chosen for a new node.
+#[derive(Clone, Copy)]
+enum Role<'a> {
+    /// A master in a cluster, and a replica in a replica set. A node with `witness yes` becomes a witness.
+    Default,
+    /// A replica of the master that needs one most.
+    Replica,
+    /// A replica of the master at this address.
+    ReplicaOf(&'a str),
+    /// A replica of the master at this address, which gets its slots from the same command.
+    InNewShard(&'a str),
+}
+
+/// Checks all nodes of a new shard before the first one joins.
+fn check_new_shard(cluster: &NamedNode, master: &str, replicas: &[String]) -> Result<()> {
+    ensure!(
+        cluster.connect()?.replica_set()?.is_none(),
+        "a replica set has only one shard. Nothing was changed. Add each member without --with-replica"
+    );
+    let mut ids = BTreeSet::new();
+    for address in replicas.iter().map(String::as_str).chain([master]) {
+        let id: String = NodeClient::at(address, &cluster.login)
+            .and_then(|mut node| node.call(&["CLUSTER", "MYID"]))
+            .context("every node of the new shard must be running. Nothing was changed")?;
+        ensure!(ids.insert(id), "{address} is named twice. Nothing was changed");
+    }
+    Ok(())
+}
+
+/// Adds the replicas of a new shard, whose first node has this id and address. Returns the id of the shard's
+/// master. That is one of `replicas` if the command is run again after a failover in the new shard.
+fn join_replicas(
+    cluster: &NamedNode,
+    id: String,
+    address: &str,
+    replicas: &[String],
+    out: &mut dyn Write,
+) -> Result<String> {
+    let lines = cluster.connect()?.cluster_nodes()?;
+    let successor = lines.iter().find(|line| line.id == id).and_then(|line| line.master.as_ref());
+    let successor = lines.iter().find(|line| Some(&line.id) == successor);
+    let named_successor = successor.and_then(|line| Some((line, replicas.iter().find(|it| line.is_at(it))?)));
+    let (id, address) =
+        named_successor.map_or((id, address), |(line, named)| (line.id.clone(), named.as_str()));
+    for replica in replicas.iter().filter(|replica| *replica != address) {
+        join(cluster, replica, Role::InNewShard(address), out)?;
+    }
+    Ok(id)
+}
+
+/// Makes a node a member, unless it is one already. Returns the node's id if it is the master of a shard.
+fn join(cluster: &NamedNode, node: &str, role: Role<'_>, out: &mut dyn Write) -> Result<Option<String>> {
+    let is_replica = !matches!(role, Role::Default);
     let (host, port) = parse_address(node)?;
     let mut new = NodeClient::connect(&host, port, &cluster.login).context(
         "the new node must be running, and must have the same login in its own configuration (requirepass, or a `user` line)",
@@ -70,8 +152,12 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         !(is_witness && is_replica),
         "{node} has `witness yes`, so it cannot be a replica: leave out --replica"
     );
-    let named_master =
-        replica_of.as_ref().map(|address| master_at(&mut known, address, &cluster.login)).transpose()?;
+    let named_master = match role {
+        Role::ReplicaOf(address) | Role::InNewShard(address) => {
+            Some(master_at(&mut known, address, &cluster.login)?)
+        }
+        Role::Default | Role::Replica => None,
+    };
     if is_replica_set {
         let lines = known.cluster_nodes()?;
         let master = lines.iter().find(|line| !line.slots.is_empty()).with_context(|| {
@@ -134,10 +220,11 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         )?;
     }
     if is_witness {
-        return Ok(writeln!(
+        writeln!(
             out,
             "{node} is a witness: it holds no data, and becomes a voter when the cluster needs one"
-        )?);
+        )?;
+        return Ok(None);
     }
     if is_replica || is_replica_set {
         // If this command is repeated, it must not move the node away from its current master, which may have
@@ -149,18 +236,20 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
                 "{node} is a replica of another master. Nothing was changed. To give that replica a \
                  different master, send it CLUSTER REPLICATE"
             );
-            return Ok(writeln!(out, "{node} is a replica already")?);
+            writeln!(out, "{node} is a replica already")?;
+            return Ok(None);
         }
-        return follow_a_master(cluster, &mut new, &id, named_master.as_deref(), out);
+        let master = follow_a_master(cluster, &mut new, &id, named_master.as_deref(), out)?;
+        if master.slots.is_empty() && !matches!(role, Role::InNewShard(_)) {
+            writeln!(
+                out,
+                "{} has no slots yet. When it has all its replicas, run holdfast cluster rebalance",
+                master.address
+            )?;
+        }
+        return Ok(None);
     }
-    let plan = Plan::for_cluster(cluster, &[])?;
-    match copies.shortfall(cluster, &plan.routes())? {
-        None => plan.carry_out(cluster, *copies, out),
-        Some(shortfall) => Ok(writeln!(
-            out,
-            "no slots were moved yet: {shortfall}\nThen move the slots: holdfast cluster rebalance"
-        )?),
-    }
+    Ok(Some(id))
 }
 
 /// The id of the master at this address.
@@ -176,13 +265,14 @@ fn master_at(known: &mut NodeClient, address: &str, login: &Login) -> Result<Str
 }
 
 /// Makes a new member a replica of the master with the id `named`, or else of the master that needs it most.
+/// Returns that master.
 fn follow_a_master(
     cluster: &NamedNode,
     new: &mut NodeClient,
     id: &str,
     named: Option<&str>,
     out: &mut dyn Write,
-) -> Result<()> {
+) -> Result<Node> {
     let nodes = status::ask(&cluster.host, cluster.port, &cluster.login)?.nodes;
     let with_id = |id: &str| nodes.iter().find(|node| node.id == id);
     let own = with_id(id).context("the new node has left the cluster again; its log says why")?;
@@ -204,14 +294,7 @@ fn follow_a_master(
         "{} is a replica of {} now; it copies its data from that master",
         new.address, master.address
     )?;
-    if master.slots.is_empty() {
-        writeln!(
-            out,
-            "{} has no slots yet. When it has all its replicas, run holdfast cluster rebalance",
-            master.address
-        )?;
-    }
-    Ok(())
+    Ok(master.clone())
 }
 
 /// Whether `node` knows at least `node_count` nodes, and reports that the cluster serves. The count is needed

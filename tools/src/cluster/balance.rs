@@ -46,7 +46,7 @@ pub struct RebalanceArguments {
 pub(super) struct CopiesOption {
     /// Move slots even to a shard that keeps fewer copies of the data, or keeps its copies on fewer machines
     #[arg(long)]
-    force: bool,
+    pub(super) force: bool,
 }
 
 impl CopiesOption {
@@ -95,7 +95,7 @@ impl Master {
 /// before stay where they are.
 pub fn rebalance(arguments: &RebalanceArguments, out: &mut dyn Write) -> Result<()> {
     let RebalanceArguments { cluster, weight, dry_run, copies } = arguments;
-    let plan = Plan::for_cluster(cluster, weight)?;
+    let plan = Plan::for_cluster(cluster, Goal::Weights(weight))?;
     if *dry_run {
         return plan.show(cluster, *copies, out);
     }
@@ -117,9 +117,24 @@ pub(super) fn copy_functions(source: &mut NodeClient, target: &mut NodeClient) -
 /// As [`rebalance`].
 pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
     let DrainArguments { cluster, node, copies } = arguments;
-    Plan::for_cluster(cluster, &[(node.clone(), 0.0)])?.carry_out(cluster, *copies, out)?;
+    drain_master(cluster, node, *copies, out)?;
+    Ok(writeln!(
+        out,
+        "{node} has no slots any more: remove its shard with `holdfast cluster remove --shard {node}`"
+    )?)
+}
+
+/// Migrates all slots of the master at the address `node` to the others, and waits until the archive has
+/// that master's last writes.
+pub(super) fn drain_master(
+    cluster: &NamedNode,
+    node: &str,
+    copies: CopiesOption,
+    out: &mut dyn Write,
+) -> Result<()> {
+    Plan::for_cluster(cluster, Goal::Drain(node))?.carry_out(cluster, copies, out)?;
     let lines = cluster.connect()?.cluster_nodes()?;
-    if let Some(line) = lines.iter().find(|line| line.id.starts_with(node.as_str()) || line.is_at(node))
+    if let Some(line) = lines.iter().find(|line| line.id.starts_with(node) || line.is_at(node))
         && let Ok(mut drained) = NodeClient::connect(&line.host, line.port, &cluster.login)
         && let Ok(position) = Position::ask(&mut drained, "POSITION")
         && !position.text("url").is_empty()
@@ -131,8 +146,20 @@ pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
              node yet: {trouble}"
         );
     }
-    writeln!(out, "{node} has no slots any more: remove it with `holdfast cluster remove`")?;
     Ok(())
+}
+
+/// Decides the weights of the masters. A master without slots may have been drained in order to be removed, so
+/// `add` and `drain` give it none.
+#[derive(Clone, Copy)]
+pub(super) enum Goal<'a> {
+    /// The masters at these addresses have these weights, and all other masters have weight 1.
+    Weights(&'a [(String, f64)]),
+    /// The master with this id gets its share from the masters that have slots.
+    Fill(&'a str),
+    /// The master at this address gives its slots to the other masters that have slots. If there are none, it
+    /// gives them to the masters without slots.
+    Drain(&'a str),
 }
 
 /// The migrations after which each master has its share.
@@ -142,7 +169,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn for_cluster(cluster: &NamedNode, weights: &[(String, f64)]) -> Result<Self> {
+    pub(super) fn for_cluster(cluster: &NamedNode, goal: Goal<'_>) -> Result<Self> {
         let mut known = cluster.connect()?;
         if let Some(name) = known.replica_set()? {
             bail!(
@@ -150,7 +177,12 @@ impl Plan {
                 known.address
             );
         }
-        let masters = masters(&mut known, weights)?;
+        let mut masters = match goal {
+            Goal::Weights(weights) => masters(&mut known, weights)?,
+            Goal::Fill(_) => masters(&mut known, &[])?,
+            Goal::Drain(address) => masters(&mut known, &[(address.to_owned(), 0.0)])?,
+        };
+        leave_out_empty_masters(&mut masters, goal);
         Ok(Self { migrations: plan(&masters), masters })
     }
 
@@ -267,6 +299,21 @@ fn masters(known: &mut NodeClient, weights: &[(String, f64)]) -> Result<Vec<Mast
     Ok(masters)
 }
 
+/// Sets the weight of each master without slots to 0, unless the goal needs that master.
+fn leave_out_empty_masters(masters: &mut [Master], goal: Goal<'_>) {
+    let can_owners_take_slots = masters.iter().any(|master| master.weight > 0.0 && !master.slots.is_empty());
+    for master in masters.iter_mut().filter(|master| master.slots.is_empty()) {
+        let is_needed = match goal {
+            Goal::Weights(_) => true,
+            Goal::Fill(id) => master.node.id == id,
+            Goal::Drain(_) => !can_owners_take_slots,
+        };
+        if !is_needed {
+            master.weight = 0.0;
+        }
+    }
+}
+
 /// Plans the smallest number of migrations that gives each master its share of the slots.
 fn plan(masters: &[Master]) -> Vec<PlannedMigration> {
     let owners: Vec<(&[u16], f64)> =
@@ -359,6 +406,19 @@ mod tests {
         assert_eq!(shares(&four, &migrations), [4096; 4]);
         assert!(migrations.iter().all(|one| one.to == 3), "{migrations:?}");
         assert_eq!(migrations.iter().map(|one| one.slots.len()).sum::<usize>(), 4096);
+    }
+
+    #[test]
+    fn a_master_without_slots_gets_some_only_if_the_goal_needs_it() {
+        let shares_for = |goal, mut masters: [Master; 3]| {
+            leave_out_empty_masters(&mut masters, goal);
+            shares(&masters, &plan(&masters))
+        };
+        let two_owners = [master(1, 0..8192, 0.0), master(2, 8192..16_384, 1.0), master(3, 0..0, 1.0)];
+        assert_eq!(shares_for(Goal::Drain("1"), two_owners), [0, 16_384, 0]);
+        let one_owner = |weight| [master(1, 0..16_384, weight), master(2, 0..0, 1.0), master(3, 0..0, 1.0)];
+        assert_eq!(shares_for(Goal::Drain("1"), one_owner(0.0)), [0, 8192, 8192]);
+        assert_eq!(shares_for(Goal::Fill("3"), one_owner(1.0)), [8192, 0, 8192]);
     }
 
     #[test]

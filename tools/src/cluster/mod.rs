@@ -43,10 +43,11 @@ enum ClusterVerb {
     Create(create::CreateArguments),
     /// Spread the slots evenly over the masters, while they serve
     Rebalance(balance::RebalanceArguments),
-    /// Add a member to a replica set, or a replica or a master to a cluster. In a cluster, a new master gets
+    /// Add a member to a replica set, or a replica, a master or a whole shard to a cluster. A new master gets
     /// its share of the slots only if those slots keep their number of copies and of machines
     Add(add::AddArguments),
-    /// Remove a replica, a witness, or a master without slots, whether it runs or not
+    /// Remove a replica, a witness, or a master without slots, whether it runs or not; or, with
+    /// --shard, a whole shard
     Remove(remove::RemoveArguments),
     /// Keep only these members of a replica set, and remove the others
     Shrink(shrink::ShrinkArguments),

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_server::health::waits;
 
+use super::balance::{CopiesOption, drain_master};
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine};
 
@@ -23,14 +24,59 @@ pub struct RemoveArguments {
     /// The member: its address, or its ID as holdfast status --wide shows it
     #[arg(value_name = "HOST:PORT|ID")]
     node: String,
+    /// In a cluster: remove this member's whole shard, after moving the shard's slots to the other shards
+    #[arg(long)]
+    shard: bool,
+    #[command(flatten)]
+    copies: CopiesOption,
 }
 
-/// Removes the member.
+/// Removes the member, or its whole shard.
 ///
 /// # Errors
 /// When the member is not found or is a master with slots, or when the other nodes refuse to remove it.
 pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
-    let RemoveArguments { cluster, node } = arguments;
+    let RemoveArguments { cluster, node, shard, copies } = arguments;
+    if *shard {
+        return remove_shard(cluster, node, *copies, out);
+    }
+    ensure!(!copies.force, "--force applies only to the slots that --shard moves. Nothing was changed");
+    remove_member(cluster, node, out)
+}
+
+/// Drains a shard, and then removes its members. The named member is removed last, so that the same command
+/// still finds the shard if it is interrupted and run again.
+fn remove_shard(cluster: &NamedNode, node: &str, copies: CopiesOption, out: &mut dyn Write) -> Result<()> {
+    let mut known = cluster.connect()?;
+    ensure!(
+        known.replica_set()?.is_none(),
+        "a replica set has only one shard, which cannot be removed. Nothing was changed"
+    );
+    let lines = known.cluster_nodes()?;
+    let named = find(&lines, node)?;
+    let master_id = named.master.as_ref().unwrap_or(&named.id);
+    let (mut leaving, staying): (Vec<&NodeLine>, Vec<&NodeLine>) =
+        lines.iter().partition(|line| line.master.as_ref().unwrap_or(&line.id) == master_id);
+    // The node that the operator has named with `--node` may be one of those that leave.
+    let running = staying.into_iter().filter(|line| !line.has("fail"));
+    let asked = running.max_by_key(|line| line.has("myself")).context(
+        "no node of another shard is running, so this shard cannot be removed. Nothing was changed",
+    )?;
+    let cluster = &if asked.has("myself") {
+        cluster.clone()
+    } else {
+        NamedNode { host: asked.host.clone(), port: asked.port, ..cluster.clone() }
+    };
+    let master = find(&lines, master_id)?;
+    if !(master.has("fail") && master.slots.is_empty()) {
+        drain_master(cluster, &master.address(), copies, out)?;
+    }
+    // Replicas that are out of sync go first, because the last replica in sync cannot leave before them.
+    leaving.sort_by_key(|line| (line.id == named.id, line.master.is_none(), line.has("insync")));
+    leaving.iter().try_for_each(|line| remove_member(cluster, &line.id, out))
+}
+
+fn remove_member(cluster: &NamedNode, node: &str, out: &mut dyn Write) -> Result<()> {
     let mut known = cluster.connect()?;
     let lines = known.cluster_nodes()?;
     let is_replica_set = known.replica_set()?.is_some();
@@ -83,8 +129,9 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     known.call::<()>(&["CLUSTER", "FORGET", &leaving.id])?;
     writeln!(
         out,
-        "{node} is no longer a member. If it still runs with its old directory, it quarantines its data \
-         (moves them aside): stop that node"
+        "{} is no longer a member. If it still runs with its old directory, it quarantines its data \
+         (moves them aside): stop that node",
+        leaving.address()
     )?;
     if is_replica_set && lines.len() <= 3 {
         writeln!(
