@@ -11,6 +11,8 @@ use holdfast_harness::zeroed_log::{wait_until_log_is_durable, zero_log_tail};
 use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
+use crate::tool::tool;
+
 const SUITE: Suite = crate::suite("locks");
 
 /// Takes a lock as a new owner.
@@ -151,5 +153,20 @@ fn the_example_programs_in_the_locks_document_work() {
         let (stdout, errors) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         assert_eq!(stdout, "7 FENCED The token does not hold the lock\n", "{command:?}: {errors}");
+    }
+}
+
+#[test]
+fn fencing_tokens_keep_rising_when_keys_are_imported_into_a_cluster() {
+    let source = Node::temporary(SUITE.binary, &[]);
+    let mut client = source.client();
+    let a_day_ahead = lock(&mut client, "lock", 1).integer() + 86_400_000_000;
+    assert!(client.call(&["HF.ARCHIVE", "TOKENS", &a_day_ahead.to_string()]).is_ok());
+    let cluster = ClusterUnderTest::formed(SUITE, "imported", &[]);
+    let text = tool(&format!("import --from {} --to {}", source.address(), cluster.addresses()[0])).unwrap();
+    assert!(!text.contains("warning"), "{text}");
+    for (master, _) in cluster.shards(0) {
+        let name = cluster.key_served_by(master, "another");
+        assert!(lock(&mut cluster.client(master), &name, 2).integer() > a_day_ahead);
     }
 }

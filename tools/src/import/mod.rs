@@ -13,6 +13,8 @@
 mod chunked_copy;
 /// Copies the keys of one database.
 mod copy;
+/// Keeps fencing tokens increasing.
+mod tokens;
 /// Copies users.
 mod users;
 /// The masters of the import target.
@@ -244,6 +246,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     let mut libraries = BTreeMap::new();
     let mut definitions = BTreeSet::new();
     let mut problems = Vec::new();
+    let mut highest_token = None;
     for (host, port) in sources.addresses {
         let mut node = NodeClient::connect(&host, port, from_login)?;
         let changes_before = writes_of(&mut node);
@@ -294,12 +297,21 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         if !is_from_cluster && is_to_cluster {
             parts = copy_parts(&mut source, &mut target, &arguments.pattern, arguments.replace)?;
         }
+        match tokens::highest(&mut node) {
+            Ok(found) => highest_token = highest_token.max(found),
+            Err(error) => {
+                warn_of_tokens(&error.context(format!("cannot read the tokens of {}", node.address)))
+            }
+        }
         if writes_of(&mut node) != changes_before {
             print_line(format!(
                 "warning: {} took writes during the copy, and the target may lack them. Stop its writers first, or use --follow",
                 node.address
             ));
         }
+    }
+    if let Some(Err(error)) = highest_token.map(|highest| tokens::raise(&target, highest)) {
+        warn_of_tokens(&error.context(format!("cannot raise the tokens of {to}")));
     }
     if !libraries.is_empty() {
         let load =
@@ -348,6 +360,15 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         ));
     }
     if problems.is_empty() { Ok(()) } else { bail!("{}", problems.join("; ")) }
+}
+
+/// This is a warning and not an error, because most applications use no locks, and a user who may only read
+/// and write keys cannot access the tokens.
+fn warn_of_tokens(error: &anyhow::Error) {
+    print_line(format!(
+        "warning: the target may give lower fencing tokens than the source did. If you use HF.LOCK, import \
+         again from the masters, as an administrator on both sides: {error:#}"
+    ));
 }
 
 /// A number that changes with each write to the server; `None` if the server reports none.
