@@ -151,7 +151,9 @@ pub fn main() -> ExitCode {
         // The reader has closed the pipe, as `| head` does. That is no failure.
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("holdfast: {}", without_logins(client::errors::chain_of(&error), &args));
+            let text = without_logins(client::errors::chain_of(&error), &args);
+            // If standard error cannot be written, the exit code still reports the failure.
+            std::io::Write::write_all(&mut std::io::stderr(), format!("holdfast: {text}\n").as_bytes()).ok();
             ExitCode::FAILURE
         }
     }
