@@ -34,7 +34,7 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
     if before.cluster.nodes.len() <= addresses.len() {
         return Ok(writeln!(
             out,
-            "the replica set has no members to remove: you named at least as many members to keep as it has; nothing was changed"
+            "there are no members to remove: you named at least as many members to keep as there are; nothing was changed"
         )?);
     }
     let staying = staying(&before, addresses).context("no member was removed")?;

@@ -620,7 +620,7 @@ impl fmt::Display for Refusal {
                  which it must do to complete the join. See this node's log for the reason. The join is \
                  retried automatically",
             ),
-            Self::NotReached(why) => write!(f, "The node cannot be met (CLUSTER MEET failed): {why}"),
+            Self::NotReached(why) => write!(f, "The node cannot be met: {why}"),
             Self::OtherReplicaSet { of_node, of_members } => write!(
                 f,
                 "A node with {} cannot be in one cluster with nodes that have {}. Give all members the same \

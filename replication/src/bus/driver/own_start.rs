@@ -127,8 +127,8 @@ impl Driver {
                     "this directory is older than its node's last start, so it may lack acknowledged writes. This node cannot become master until it has copied everything from another member of its shard. If no other member has the data, holdfast status names the command that accepts the loss"
                 );
                 if let Err(error) = self.follow_later_start(recorded).await {
-                    tracing::error!(%error, "could not mark this node's data directory as outdated: it is \
-                        older than the node's last start. Retrying automatically");
+                    tracing::error!(%error, "could not mark this node's data directory as outdated; check \
+                        the disk. The node retries automatically");
                 }
             }
         }
@@ -160,8 +160,8 @@ impl Driver {
         let begin =
             |store: &Store| store.directory().note_fork().and_then(|()| store.directory().begin_start());
         if let Err(error) = self.join_as_new_start(begin).await {
-            tracing::error!(%error, "this node cannot join its cluster again after the fork: its copy of \
-                the cluster's metadata had diverged from the other members' copy. Retrying automatically");
+            tracing::error!(%error, "this node cannot join its cluster again after the fork; check the \
+                disk. The node retries automatically");
         }
     }
 
