@@ -4,8 +4,10 @@
 //! wording is free. A tidy test checks both rules.
 
 /// A `READONLY` error begins like this if the node stays closed until an operator acts: it is a standby, is
-/// superseded, or is the target of an import.
+/// fenced by its standby, or is the target of an import.
 pub const CLOSED_BY_OPERATOR: &str = "this node is";
+/// A `READONLY` error begins like this if a recovered cluster has superseded the node's cluster.
+pub const SUPERSEDED: &str = "this cluster is fenced";
 /// The `READONLY` error of a replica.
 pub const READ_ONLY_REPLICA: &str = "read only replica";
 /// A command on a partitioned sorted set may or may not have taken effect.

@@ -28,6 +28,7 @@ fn passes(failure: &Failure) -> bool {
         // acts, so retrying does not help.
         Failure::Reply { code, details } if code == "READONLY" => {
             !details.starts_with(frozen_texts::CLOSED_BY_OPERATOR)
+                && !details.starts_with(frozen_texts::SUPERSEDED)
         }
         Failure::Reply { .. } => {
             failure.has_code(&PASSING) || failure.is_err_with(frozen_texts::OUTCOME_UNKNOWN)
@@ -81,6 +82,7 @@ mod tests {
         for (reply, passes) in [
             ("-READONLY You can't write against a read only replica.\r\n", true),
             ("-READONLY this node is a standby of a:1\r\n", false),
+            ("-READONLY this cluster is fenced, because it was recovered at a:1\r\n", false),
             ("-OOM no memory\r\n", false),
         ] {
             let Ok(redis::Value::ServerError(error)) = redis::parse_redis_value(reply.as_bytes()) else {
