@@ -135,6 +135,7 @@ fn why_not_in_role(view: &View, state: RoleState) -> Option<Wait> {
         }
         None => None,
         Some(master) => {
+            // HAProxy matches the beginning of two of these texts (`frozen_texts`).
             const NO_LINK: &str = "a replica that waits for its master's log";
             let is_well = view.node(master).is_some_and(|node| node.liveness.health == Health::Fine);
             match (is_well, state.has_data && state.is_in_sync) {

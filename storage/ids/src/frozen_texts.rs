@@ -1,7 +1,7 @@
 //! The parts of error texts that holdfast's programs recognise. An error that arrives over RESP has no type,
 //! so the tools must look at its words when its code is not specific enough. The tools of version 1.0 do so,
 //! too. These texts must therefore never change. Everywhere else, code decides by an error's type, and the
-//! wording is free. A tidy test checks both rules.
+//! wording is free. A tidy test checks both rules, and lists the files that send each text.
 
 /// A `READONLY` error begins like this if the node stays closed until an operator acts: it is a standby, is
 /// fenced by its standby, or is the target of an import.
@@ -36,6 +36,12 @@ pub const NO_SUCH_DATABASE: &str = "DB index";
 pub const OUT_OF_RANGE: &str = "out of range";
 /// A cluster rejects `SELECT`.
 pub const NOT_IN_CLUSTER_MODE: &str = "in cluster mode";
+/// `/readyz` of a stopping node. The shipped configuration of HAProxy matches this text and the next two.
+pub const STOPPING: &str = "stopping";
+/// `/readyz` of a replica that is not in sync yet.
+pub const REPLICA_CATCHES_UP: &str = "a replica that catches up";
+/// `/readyz` of a replica without a replication stream.
+pub const REPLICA_WAITS: &str = "a replica that waits for its master";
 
 /// Texts that libraries and the operating system write.
 pub mod foreign {

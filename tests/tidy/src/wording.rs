@@ -56,23 +56,71 @@ pub fn matches_of_prose(sources: &[Source]) -> Vec<Finding> {
     findings
 }
 
-/// Frozen texts that no message of the server contains any more.
+/// The name of each frozen text, with a file that sends it. Words such as "out of range" occur in many messages,
+/// so finding them anywhere in the server would prove nothing.
+const SENDERS: &[(&str, &str)] = &[
+    ("CLOSED_BY_OPERATOR", "server/src/node/replicas.rs"),
+    ("CLOSED_BY_OPERATOR", "server/src/node/superseded.rs"),
+    ("CLOSED_BY_OPERATOR", "storage/src/standby/steps.rs"),
+    ("SUPERSEDED", "server/src/node/superseded.rs"),
+    ("READ_ONLY_REPLICA", "server/protocol/src/command_table/errors.rs"),
+    ("OUTCOME_UNKNOWN", "server/src/partitioned/coordinator.rs"),
+    ("NO_SEARCH", "server/src/node/search.rs"),
+    ("INDEX_EXISTS", "server/search/src/administration.rs"),
+    ("NO_SUCH_INDEX", "server/search/src/administration.rs"),
+    ("KEY_EXISTS", "server/commands/src/keys/serialized.rs"),
+    ("KEY_EXISTS", "server/src/call/pieces.rs"),
+    ("KEY_EXISTS", "server/src/partitioned/lifetime.rs"),
+    ("KEY_EXISTS", "server/src/partitioned/part.rs"),
+    ("NOT_EMPTY", "server/src/follow/target.rs"),
+    ("IMPORT_TARGET", "server/src/follow/standby/target.rs"),
+    ("UNKNOWN_COMMAND", "server/protocol/src/command_table/errors.rs"),
+    ("CLUSTER_DISABLED", "server/protocol/src/command_table/errors.rs"),
+    ("NO_PASSWORD", "server/src/node/permission.rs"),
+    ("NO_SUCH_DATABASE", "server/commands/src/databases.rs"),
+    ("OUT_OF_RANGE", "server/commands/src/databases.rs"),
+    ("NOT_IN_CLUSTER_MODE", "server/src/admin/connection.rs"),
+    ("STOPPING", "server/src/metrics/endpoints.rs"),
+    ("REPLICA_CATCHES_UP", "server/src/node/readiness.rs"),
+    ("REPLICA_WAITS", "server/src/node/readiness.rs"),
+];
+
+/// Frozen texts that are missing from a file that must send them, or for which no such file is listed.
 pub fn frozen_texts_without_a_message(sources: &[Source]) -> Vec<Finding> {
-    let frozen = sources.iter().find(|source| source.path == FROZEN_TEXTS).expect("the frozen texts exist");
-    let of_server = sources.iter().filter(|source| is_product(source) && source.path.starts_with("server/"));
-    let messages: Vec<_> =
-        of_server.flat_map(Source::code).filter(|token| token.kind == Kind::Text).collect();
-    let own = frozen.code().into_iter().take_while(|token| !token.is("foreign"));
-    own.filter(|token| token.kind == Kind::Text)
-        .filter(|token| !messages.iter().any(|message| message.text.contains(token.text.trim_matches('"'))))
-        .map(|token| {
-            let text = format!(
-                "no error contains {} any more, but tools rely on these words: restore them",
-                token.text
-            );
-            Finding::new(FROZEN_TEXTS, token.line, text)
-        })
-        .collect()
+    unsent_texts(sources, SENDERS)
+}
+
+fn unsent_texts(sources: &[Source], senders: &[(&str, &str)]) -> Vec<Finding> {
+    let code_of =
+        |path| sources.iter().find(|source| source.path == path).map(Source::code).unwrap_or_default();
+    let frozen = code_of(FROZEN_TEXTS);
+    assert!(!frozen.is_empty(), "the frozen texts exist");
+    let mut findings = Vec::new();
+    let mut name = "";
+    for pair in frozen.windows(2).take_while(|pair| !pair[1].is("foreign")) {
+        let [before, token] = pair else { continue };
+        if before.is("const") {
+            name = token.text;
+        }
+        if token.kind != Kind::Text {
+            continue;
+        }
+        let paths = Vec::from_iter(senders.iter().filter(|(of, _)| *of == name).map(|(_, path)| *path));
+        if paths.is_empty() {
+            let text = format!("list the files that send {name} in SENDERS of {}", file!());
+            findings.push(Finding::new(FROZEN_TEXTS, token.line, text));
+        }
+        let words = token.text.trim_matches('"');
+        for path in paths {
+            if !code_of(path).iter().any(|it| it.kind == Kind::Text && it.text.contains(words)) {
+                let text = format!(
+                    "no message of {path} contains {words:?}, but other programs match these words: restore them"
+                );
+                findings.push(Finding::new(FROZEN_TEXTS, token.line, text));
+            }
+        }
+    }
+    findings
 }
 
 #[test]
@@ -80,10 +128,12 @@ fn matched_prose_and_a_reworded_frozen_text_are_found() {
     let code = "fn f() { a.contains(\"is empty\"); a.starts_with(\"ERR \"); b(\"is empty\") }";
     assert_eq!(matches_of_prose(&[Source::new("server/a.rs", code)]).len(), 1);
     assert_eq!(matches_of_prose(&[Source::new("server/tests.rs", code)]).len(), 0);
-    let frozen =
-        "const A: &str = \"is empty\"; const B: &str = \"is full\"; mod foreign { const C: &str = \"c d\"; }";
-    let sources = [Source::new("server/a.rs", code), Source::new(FROZEN_TEXTS, frozen)];
-    assert_eq!(frozen_texts_without_a_message(&sources).len(), 1);
+    let frozen = "const A: &str = \"is empty\"; mod foreign { const C: &str = \"c d\"; }";
+    let reworded = Source::new("server/b.rs", "fn g() { b(\"has no keys\") }");
+    let sources = [Source::new("server/a.rs", code), reworded, Source::new(FROZEN_TEXTS, frozen)];
+    assert_eq!(unsent_texts(&sources, &[("A", "server/a.rs")]).len(), 0);
+    assert_eq!(unsent_texts(&sources, &[("A", "server/a.rs"), ("A", "server/b.rs")]).len(), 1);
+    assert_eq!(unsent_texts(&sources, &[]).len(), 1);
 }
 
 #[test]
