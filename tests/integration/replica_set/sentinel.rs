@@ -3,10 +3,12 @@
 use std::net::SocketAddr;
 
 use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::{NAME, ReplicaSet};
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
+use crate::tool::tool;
 
 const ADDRESS: [&str; 3] = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME];
 
@@ -206,4 +208,17 @@ fn check_answers(set: &ReplicaSet, index: usize) {
     {
         assert!(client.call_line(refused).is_error_code("ERR"), "{refused}");
     }
+}
+
+#[test]
+fn an_import_finds_the_keys_behind_a_sentinel_port() {
+    let set = ReplicaSet::formed(SUITE, "sentinel-import", &[]);
+    let lone = Node::temporary(SUITE.binary, &[]);
+    assert!(set.service_client(0).call(&["SET", "of-set", "1"]).is_ok());
+    drop(sentinel(&set, 1));
+    let port = set.sentinel_address(1);
+    tool(&format!("import --from {port} --to {}", lone.address())).unwrap();
+    assert_eq!([lone.say("GET of-set"), lone.say("SET of-lone 2")], ["1", "OK"]);
+    tool(&format!("import --from {} --to {port}", lone.address())).unwrap();
+    assert_eq!(set.service_client(0).call(&["GET", "of-lone"]).text(), "2");
 }

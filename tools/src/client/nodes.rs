@@ -162,6 +162,14 @@ impl NodeClient {
         Ok(self.server_fields()?.get("member_port").and_then(|port| port.parse().ok()))
     }
 
+    /// Whether the server is a Sentinel, which holds no data.
+    pub fn is_sentinel(&mut self) -> Result<bool> {
+        let fields = self.server_fields()?;
+        Ok(["redis_mode", "server_mode"]
+            .iter()
+            .any(|name| fields.get(*name).is_some_and(|it| it == "sentinel")))
+    }
+
     /// INFO server; empty for a user who may not run it.
     fn server_fields(&mut self) -> Result<BTreeMap<String, String>> {
         match self.fields(&["INFO", "server"]) {

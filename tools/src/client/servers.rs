@@ -75,7 +75,15 @@ pub(crate) struct Masters {
 
 impl Masters {
     pub fn ask(address: &str, login: &Login) -> Result<Self> {
-        let members = NodeClient::at(address, login)?.members()?;
+        let mut node = NodeClient::at(address, login)?;
+        let members = node.members()?;
+        if members.is_none() && node.is_sentinel()? {
+            let (host, port) = parse_address(address)?;
+            let own_port = node.port_behind_sentinel()?.filter(|own| *own != port).with_context(|| {
+                format!("{address} is a Sentinel, which has no keys: name its master, or use sentinel://{address}/NAME")
+            })?;
+            return Self::ask(&address_text(&host, own_port), login);
+        }
         let as_master = |node: &NodeLine| (!node.slots.is_empty()).then(|| (node.host.clone(), node.port));
         let addresses = match &members {
             Some(nodes) => nodes.iter().filter_map(as_master).collect(),

@@ -326,7 +326,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         Err(error) => problems.push(format!("{error:#}")),
     }
     if arguments.with_users {
-        print_line(users::copy_users(&mut from_servers.connect(from)?, to_servers)?);
+        print_line(users::copy_users(&mut from_servers.connect(&sources.asked)?, to_servers)?);
     }
     print_line(format!("{} copied from {from} to {to}", counted(counts.copied, "key")));
     if counts.kept > 0 {
