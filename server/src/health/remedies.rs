@@ -40,7 +40,7 @@ pub(super) fn for_state(node: &Node, nodes: &[Node]) -> Option<(String, String)>
         }
         NodeState::NoReport(Silence::CutOff, _) | NodeState::UnheardByVoters => CHECK_NETWORK,
         NodeState::NoReport(_, _) if node.is_late => {
-            "the node is not marked as failed, so it may only be slow: check its process, disk and network (docs/operations/runbook/slow.md). If it is down, start it"
+            "the node is not marked as failed, so it may only be slow, or paused by CLIENT PAUSE ALL: check its process, disk and network (docs/operations/runbook/slow.md). If it is down, start it"
         }
         NodeState::NoReport(_, _) => "start the node; if its disk or machine is lost, replace it",
         NodeState::Hangs => {
@@ -128,8 +128,10 @@ fn for_taken_address(gone: &Node, nodes: &[Node]) -> String {
     if nodes.iter().any(|new| new.is_alive && new.address == gone.address) {
         return "if the new member has cluster-auto-join, no action is needed. Otherwise wait until the new member is in sync, then remove the old member with holdfast cluster remove".to_owned();
     }
+    // Without the option, a sharded cluster would get an empty master instead of the missing replica.
+    let role = if gone.master.is_some() && !gone.is_of_replica_set { " --replica" } else { "" };
     let remedy = format!(
-        "restore the node's directory. If the directory is lost, run CLUSTER FORGET {}, then holdfast cluster add",
+        "restore the node's directory. If the directory is lost, run CLUSTER FORGET {}, then holdfast cluster add{role}",
         gone.id
     );
     let mut members = nodes.iter().flat_map(|node| &node.stats).map(|stats| &stats.safety);
