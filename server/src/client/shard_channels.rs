@@ -21,7 +21,8 @@ pub fn has_left(view: &View, channel: &[u8]) -> bool {
     !is_of_own_shard(view, SlotId::from_key(channel))
 }
 
-/// Asks the client's task to call [`Session::end_moved_subscriptions`]. Only that task may change the session.
+/// Asks the client's task to call [`Session::end_moved_subscriptions`]. Only that task may change the
+/// session.
 pub fn request_check(client: &ClientInfo) {
     client.must_check_shard_channels.store(true, Ordering::Release);
     client.wake.send();

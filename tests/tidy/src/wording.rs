@@ -56,8 +56,8 @@ pub fn matches_of_prose(sources: &[Source]) -> Vec<Finding> {
     findings
 }
 
-/// The name of each frozen text, with a file that sends it. Words such as "out of range" occur in many messages,
-/// so finding them anywhere in the server would prove nothing.
+/// The name of each frozen text, with a file that sends it. Words such as "out of range" occur in many
+/// messages, so finding them anywhere in the server would prove nothing.
 const SENDERS: &[(&str, &str)] = &[
     ("CLOSED_BY_OPERATOR", "server/src/node/replicas.rs"),
     ("CLOSED_BY_OPERATOR", "server/src/node/superseded.rs"),

@@ -1,4 +1,5 @@
-//! `holdfast cluster add`: makes an empty node a member of a replica set or of a cluster, or adds a whole shard.
+//! `holdfast cluster add`: makes an empty node a member of a replica set or of a cluster, or adds a whole
+//! shard.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -8,7 +9,6 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_ids::Cause;
 use holdfast_server::health::placement::master_for;
-use holdfast_server::health::report::Node;
 
 use super::balance::{CopiesOption, Goal, POLL_INTERVAL, Plan, copy_functions};
 use super::forming::retry;
@@ -36,8 +36,8 @@ pub struct AddArguments {
     /// In a cluster: add the node as a replica of this master
     #[arg(long, value_name = "HOST:PORT")]
     replica_of: Option<String>,
-    /// In a cluster: add a whole shard, with the new node as its master and this node as a replica. Repeat the
-    /// option for each replica
+    /// In a cluster: add a whole shard, with the new node as its master and this node as a replica. Repeat
+    /// the option for each replica
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["replica", "replica_of"])]
     with_replica: Vec<String>,
     #[command(flatten)]
@@ -239,12 +239,13 @@ fn join(cluster: &NamedNode, node: &str, role: Role<'_>, out: &mut dyn Write) ->
             writeln!(out, "{node} is a replica already")?;
             return Ok(None);
         }
-        let master = follow_a_master(cluster, &mut new, &id, named_master.as_deref(), out)?;
-        if master.slots.is_empty() && !matches!(role, Role::InNewShard(_)) {
+        let empty_master = follow_a_master(cluster, &mut new, &id, named_master.as_deref(), out)?;
+        if let Some(master) = empty_master
+            && !matches!(role, Role::InNewShard(_))
+        {
             writeln!(
                 out,
-                "{} has no slots yet. When it has all its replicas, run holdfast cluster rebalance",
-                master.address
+                "{master} has no slots yet. When it has all its replicas, run holdfast cluster rebalance"
             )?;
         }
         return Ok(None);
@@ -265,14 +266,14 @@ fn master_at(known: &mut NodeClient, address: &str, login: &Login) -> Result<Str
 }
 
 /// Makes a new member a replica of the master with the id `named`, or else of the master that needs it most.
-/// Returns that master.
+/// Returns the address of that master if the master has no slots yet.
 fn follow_a_master(
     cluster: &NamedNode,
     new: &mut NodeClient,
     id: &str,
     named: Option<&str>,
     out: &mut dyn Write,
-) -> Result<Node> {
+) -> Result<Option<String>> {
     let nodes = status::ask(&cluster.host, cluster.port, &cluster.login)?.nodes;
     let with_id = |id: &str| nodes.iter().find(|node| node.id == id);
     let own = with_id(id).context("the new node has left the cluster again; its log says why")?;
@@ -294,7 +295,7 @@ fn follow_a_master(
         "{} is a replica of {} now; it copies its data from that master",
         new.address, master.address
     )?;
-    Ok(master.clone())
+    Ok(master.slots.is_empty().then(|| master.address.clone()))
 }
 
 /// Whether `node` knows at least `node_count` nodes, and reports that the cluster serves. The count is needed

@@ -149,8 +149,8 @@ pub(super) fn drain_master(
     Ok(())
 }
 
-/// Decides the weights of the masters. A master without slots may have been drained in order to be removed, so
-/// `add` and `drain` give it none.
+/// Decides the weights of the masters. A master without slots may have been drained in order to be removed,
+/// so `add` and `drain` give it none.
 #[derive(Clone, Copy)]
 pub(super) enum Goal<'a> {
     /// The masters at these addresses have these weights, and all other masters have weight 1.
