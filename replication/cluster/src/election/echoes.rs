@@ -44,6 +44,11 @@ const LOSSES_MIN: u32 = 2;
 pub const FETCH_BYTES: u64 = 64 << 10;
 /// Each further fetch of a long echo may take this long, plus a usual round trip. That is a link of 500 KB/s.
 const FETCH_MS: u64 = 130;
+/// A long echo is *fast* if each fetch takes this long at most, apart from round trips. That is 2 MB/s, twice
+/// the rate below which a replica counts as slow.
+const FAST_FETCH_MS: u64 = 32;
+/// An echo with few fetches is fast within this time, which is less than a slow acknowledgement takes.
+const FAST_MS_MIN: u64 = 200;
 
 /// An echo to send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,6 +97,8 @@ pub enum EchoOutcome {
 pub struct Echoes {
     /// The time until which the running echo can still pass.
     passes_until_ms: Option<u64>,
+    /// The time until which the running echo can still count as fast.
+    is_fast_until_ms: u64,
     began_ms: u64,
     ended_ms: u64,
     passed_ms: Option<u64>,
@@ -103,6 +110,8 @@ pub struct Echoes {
     passes_in_a_row: u32,
     /// The largest number of fetches among the echoes that `passes_in_a_row` counts.
     longest_pass: u8,
+    /// Like `longest_pass`, for the fast echoes only.
+    longest_fast_pass: u8,
     losses_in_a_row: u32,
     /// When echoes were late or lost.
     failures_ms: VecDeque<u64>,
@@ -152,6 +161,8 @@ impl Echoes {
         self.sent += 1;
         self.began_ms = now_ms;
         self.fetches = fetches;
+        let fast_ms = FAST_MS_MIN.max(u64::from(fetches) * FAST_FETCH_MS);
+        self.is_fast_until_ms = now_ms + fast_ms + (ROUND_TRIPS + u64::from(fetches - 1)) * trip_ms;
         let timeout_ms = pass_ms + LOST_AFTER_MS;
         // The steps of an echo to a replica are timed by its sender, so any answer counts as in time.
         self.passes_until_ms =
@@ -169,8 +180,14 @@ impl Echoes {
         self.ended_ms = now_ms;
         self.losses_in_a_row = if outcome == EchoOutcome::Lost { self.losses_in_a_row + 1 } else { 0 };
         if outcome == EchoOutcome::Answered && now_ms <= passes_until_ms {
-            self.longest_pass =
-                if self.passes_in_a_row == 0 { self.fetches } else { self.longest_pass.max(self.fetches) };
+            if self.passes_in_a_row == 0 {
+                self.longest_pass = 0;
+                self.longest_fast_pass = 0;
+            }
+            self.longest_pass = self.longest_pass.max(self.fetches);
+            if self.fetches == 1 || now_ms <= self.is_fast_until_ms {
+                self.longest_fast_pass = self.longest_fast_pass.max(self.fetches);
+            }
             self.passes_in_a_row += 1;
             self.passed_ms = Some(now_ms);
             self.has_last_failed = false;
@@ -227,6 +244,12 @@ impl Echoes {
     /// Whether an echo with at least this many fetches has passed since the last failure.
     pub fn have_carried(&self, fetches: u8) -> bool {
         self.passes_in_a_row > 0 && self.longest_pass >= fetches
+    }
+
+    /// Like [`Self::have_carried`], and that echo was clearly faster than the log is on its way to a slow
+    /// replica.
+    pub fn have_carried_fast(&self, fetches: u8) -> bool {
+        self.passes_in_a_row > 0 && self.longest_fast_pass >= fetches
     }
 
     /// The number of fetches of the last echo, if that echo has passed and no other one is running.

@@ -23,7 +23,8 @@
 //!
 //! An echo to the replica competes with the log, and an echo to a third machine does not. If the master's
 //! machine limits the traffic to each destination, only the echo to the replica fails. So the master blames
-//! the replica only after the third machine has fetched as much as the replica has yet to receive.
+//! the replica only after the third machine has fetched as much as the replica has yet to receive. If
+//! the replica is slow but makes progress, the third machine must also have fetched that data clearly faster.
 //!
 //! If the echoes to the third machine and to the replica all pass, neither machine is to blame. New
 //! connections work then, so the master asks the replica to reconnect.
@@ -309,7 +310,10 @@ impl Cluster {
         let do_echoes_accuse = |count| is_only_replica && is_at_fault && echoes.have_passed(now_ms, count);
         let holds_writes_up = self.are_waits_caused_outside(now_ms, delay.map_or(0, |delay| delay.waited_ms));
         let admits_stalls = report.is_some_and(|report| report.stalls) && !echoes.is_link_unreliable(now_ms);
-        if holds_writes_up && (admits_stalls || do_echoes_accuse(ECHOES_FOR_RELAPSES)) {
+        // A replica that makes progress may be slow only because no path from this machine is any faster.
+        let is_accused_of_waits = do_echoes_accuse(ECHOES_FOR_RELAPSES)
+            && (awaits_own_sync || echoes.have_carried_fast(self.fetches_to_blame()));
+        if holds_writes_up && (admits_stalls || is_accused_of_waits) {
             return Blame::Chronic;
         }
         let is_accused_of_stall = do_echoes_accuse(ECHOES_FOR_STALL) && !self.stalls.are_frequent(now_ms);

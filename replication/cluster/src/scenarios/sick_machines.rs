@@ -124,6 +124,19 @@ fn a_master_that_limits_the_traffic_to_each_destination_does_not_blame_its_repli
 }
 
 #[test]
+fn a_slow_replica_is_blamed_only_if_the_path_to_a_third_machine_is_clearly_faster() {
+    // 100 ms for each fetch is 650 KB/s. Long echoes pass at that rate, but the replica counts as slow.
+    for (fetch_ms, is_blamed) in [(100, false), (10, true)] {
+        let mut w = on_three_machines(1, FormatLevel::ECHOES);
+        hold_up_replica_4(&mut w);
+        w.nodes.get_mut(&node_id(1)).unwrap().fetch_ms = fetch_ms;
+        delay_replicas(&mut w, 0, 12_000);
+        let blamed_after = w.run_until(20_000, |w| blame_of_replica_4(w) == Blame::Chronic);
+        assert_eq!(blamed_after.is_some(), is_blamed, "{fetch_ms} ms");
+    }
+}
+
+#[test]
 fn a_master_steps_down_if_its_echoes_are_refused_although_the_voters_run() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     w.nodes.get_mut(&node_id(1)).unwrap().refuses_connections = true;

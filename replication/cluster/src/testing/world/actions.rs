@@ -58,8 +58,10 @@ impl World {
             }
             Action::StartAgain { .. } | Action::Found => self.found(id),
             Action::Do(job, work) => {
+                let took_ms =
+                    if let Work::Echo(echo) = &work { node.fetch_ms * u64::from(echo.fetches) } else { 0 };
                 let done = self.do_work(id, work);
-                self.deliver(Delivery::Done { to: id, job, done });
+                self.deliver_after(took_ms, Delivery::Done { to: id, job, done });
             }
             // Scenarios change the in-sync set themselves, and the logs have no slots.
             Action::PlanInSyncSet(_, verdicts) => node.verdicts = verdicts,

@@ -60,6 +60,8 @@ pub struct Node {
     pub fills_link: bool,
     /// Its connections carry one fetch of an echo, but not more.
     pub loses_long_echoes: bool,
+    /// Each fetch of its own echoes takes this long.
+    pub fetch_ms: u64,
     /// Its old connections work, but its firewall refuses new ones.
     pub refuses_connections: bool,
     /// What its log stream reports at each tick.
@@ -216,6 +218,7 @@ impl World {
             cannot_connect_back: false,
             fills_link: false,
             loses_long_echoes: false,
+            fetch_ms: 0,
             refuses_connections: false,
             delays: CommitDelays::default(),
             verdicts: Verdicts::new(),
@@ -363,8 +366,12 @@ impl World {
     }
 
     fn deliver(&mut self, delivery: Delivery) {
+        self.deliver_after(0, delivery);
+    }
+
+    fn deliver_after(&mut self, delay_ms: u64, delivery: Delivery) {
         self.sequence += 1;
-        let at = self.now_ms + 1 + self.rng.below(4) as u64;
+        let at = self.now_ms + delay_ms + 1 + self.rng.below(4) as u64;
         self.in_flight.insert((at, self.sequence), delivery);
     }
 }
