@@ -62,10 +62,21 @@ pub struct Echo {
     /// How often the other node fetches [`FETCH_BYTES`] on one connection. An echo with more than one fetch
     /// is *long*.
     pub fetches: u8,
-    /// The time in which the echo passes. In an echo to a replica, the replica has this much time to accept
-    /// the request, and the same time again for its fetches. The time that it needs to connect to the master
-    /// does not count, because the master's machine may be what limits new connections.
+    /// The time in which the echo passes. In an echo to a replica, this is the time for the replica's
+    /// fetches. The time that the replica needs to connect to the master does not count, because the master's
+    /// machine may be what limits new connections.
     pub pass_ms: u64,
+    /// In an echo to a replica: the time in which the replica must accept the request.
+    pub accept_ms: u64,
+}
+
+impl Echo {
+    /// Gives a replica time to connect to a voter that is up to `round_trip_ms` away. A replica without a
+    /// replication stream does that before it accepts an echo.
+    #[must_use]
+    pub fn with_time_to_reach_voter(self, round_trip_ms: u64) -> Self {
+        Self { accept_ms: self.accept_ms + ROUND_TRIPS / 2 * round_trip_ms, ..self }
+    }
 }
 
 /// What an echo tests.
@@ -167,7 +178,7 @@ impl Echoes {
         // The steps of an echo to a replica are timed by its sender, so any answer counts as in time.
         self.passes_until_ms =
             Some(if purpose == EchoPurpose::OwnLink { now_ms + pass_ms } else { u64::MAX });
-        Some(Echo { to, timeout_ms, purpose, fetches, pass_ms })
+        Some(Echo { to, timeout_ms, purpose, fetches, pass_ms, accept_ms: pass_ms })
     }
 
     /// Notes the outcome of the running echo.

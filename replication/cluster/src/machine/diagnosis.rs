@@ -121,10 +121,14 @@ impl Cluster {
         } else {
             EchoPurpose::Replica
         };
-        let usual_ms = self.table.get(replica).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
+        let usual_ms_of = |node| self.table.get(node).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
+        let usual_ms = usual_ms_of(replica);
+        // The replica's distance from a voter is not known here, but the way through this node is no shorter.
+        let to_voter_ms = usual_ms + self.echo_voters().into_iter().map(usual_ms_of).max().unwrap_or(0);
         if let Some(echo) =
             self.diagnosis.replica_echoes.begin(now_ms, &[replica], purpose, fetches, |_| usual_ms)
         {
+            let echo = echo.with_time_to_reach_voter(to_voter_ms);
             self.diagnosis.replica_echo_job = Some(self.start_work(Work::Echo(echo), out));
         }
     }

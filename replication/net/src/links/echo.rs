@@ -52,7 +52,7 @@ pub async fn send(me: &Identity, address: SocketAddr, echo: Echo) -> EchoOutcome
         let (mut connection, _) = connect(me, address, FrameKind::Echo, Some(echo.to)).await.ok()?;
         is_answered(&mut connection, &[kind, echo.fetches]).await.then_some(connection)
     };
-    let Some(Some(mut connection)) = platform::within_ms(echo.pass_ms, asking).await else {
+    let Some(Some(mut connection)) = platform::within_ms(echo.accept_ms, asking).await else {
         return EchoOutcome::Lost;
     };
     if platform::within_ms(echo.timeout_ms, has_answer(&mut connection)).await != Some(true) {

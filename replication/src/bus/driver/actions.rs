@@ -100,7 +100,9 @@ impl Driver {
                 // because if that thread is stuck, the test must fail too.
                 let sent = self.services.thread.enter(|| platform::spawn(sending));
                 self.report(job, async move {
-                    let outcome = platform::within_ms(wanted.timeout_ms + 2 * wanted.pass_ms, sent).await;
+                    let outcome =
+                        platform::within_ms(wanted.accept_ms + wanted.timeout_ms + wanted.pass_ms, sent)
+                            .await;
                     outcome.and_then(Result::ok).unwrap_or(Done::Echoed(EchoOutcome::Lost))
                 });
             }
