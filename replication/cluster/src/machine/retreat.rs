@@ -8,6 +8,7 @@ use crate::election::handover::{election_when_log_fails, handover_to_best_replic
 use crate::election::stalls::Retreat;
 use crate::gossip::message::LogReport;
 use crate::gossip::view::Health;
+use crate::in_sync::WriteAck;
 use crate::in_sync::evidence::Blame;
 use crate::interface::Outputs;
 use crate::interface::events::{Culprit, Event};
@@ -75,7 +76,16 @@ impl Cluster {
     /// acknowledged write, so the election can finish without this node.
     fn step_down(&mut self, now_ms: u64, shard: ShardId, shard_config: &ShardConfig, out: &mut Outputs) {
         let is_stalled = self.diagnosis.delays.all_stalled_ms() > self.settings.replica_lag_max_ms;
+        // A replica that cannot connect to this node sends it no gossip, so this node suspects the replica. But
+        // the replica still accepts echoes, which shows that it runs and is ready for the log.
+        let accepts_echoes = is_stalled
+            && shard_config.replicas.len() == 1
+            && self.settings.write_ack == WriteAck::InSync
+            && self.diagnosis.replica_echoes.are_refused_for_long(now_ms);
         let successor = |node| -> Option<LogReport> {
+            if accepts_echoes && self.blame(now_ms, shard, shard_config, node) == Blame::Unproven {
+                return self.positions_of(now_ms, node);
+            }
             let is_heard = self.table.get(node)?.heard_within(now_ms, SUCCESSOR_HEARD_MS)
                 && !detector(&self.registry, self, now_ms).liveness(&self.table, node).is_overdue(now_ms);
             let is_blameless =

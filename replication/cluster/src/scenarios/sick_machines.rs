@@ -179,6 +179,19 @@ fn a_master_changes_roles_with_a_replica_that_cannot_connect_to_it() {
 }
 
 #[test]
+fn a_master_steps_down_for_a_replica_whose_gossip_does_not_reach_it_either() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    w.nodes.get_mut(&node_id(4)).unwrap().cannot_connect_back = true;
+    w.cut_one_way(4, 1, true);
+    delay_replicas(&mut w, 4000, 0);
+    w.run(2 * TIMEOUT_MS);
+    let has_stepped_down = |w: &World| w.first(|event| matches!(event, Event::StepsDown { .. })).is_some();
+    assert!(!has_stepped_down(&w));
+    delay_replicas(&mut w, 11_000, 0);
+    assert!(w.run_until(3000, has_stepped_down).is_some());
+}
+
+#[test]
 fn a_master_whose_echoes_are_lost_blames_no_replica_steps_down_and_gets_no_shard_back() {
     for replicas in [1, 2] {
         let mut w = on_three_machines(replicas, FormatLevel::ECHOES);
