@@ -61,6 +61,22 @@ pub struct ShardMember {
     unstarted_sync_ms: AtomicU64,
     /// See [`Self::note_unreadable_log`].
     unreadable_until_ms: AtomicU64,
+    /// When each running read of the log for a replica began.
+    log_reads_began_ms: Mutex<Vec<u64>>,
+}
+
+/// A read of the log that counts as running until this value is dropped.
+pub(crate) struct LogRead {
+    member: Arc<ShardMember>,
+    began_ms: u64,
+}
+
+impl Drop for LogRead {
+    fn drop(&mut self) {
+        let mut reads = self.member.log_reads_began_ms.lock();
+        let index = reads.iter().position(|began_ms| *began_ms == self.began_ms);
+        reads.swap_remove(index.expect("a running read is listed"));
+    }
 }
 
 impl ShardMember {
@@ -80,6 +96,7 @@ impl ShardMember {
             reconnect_requested: Notify::new(),
             awaits_master: AtomicBool::new(false),
             unstarted_sync_ms: AtomicU64::new(0),
+            log_reads_began_ms: Mutex::default(),
             unreadable_until_ms: AtomicU64::new(0),
         })
     }
@@ -257,11 +274,20 @@ impl ShardMember {
         self.unstarted_sync_ms.store(waited_ms, Ordering::Relaxed);
     }
 
-    /// Whether the disk has been busy with one write or sync of the log for too long.
+    /// Notes that a read of the log begins on another thread. No write can be acknowledged while that read
+    /// hangs, so its time counts like the time of a running sync.
+    pub(crate) fn begin_log_read(self: &Arc<Self>, now_ms: u64) -> LogRead {
+        self.log_reads_began_ms.lock().push(now_ms);
+        LogRead { member: self.clone(), began_ms: now_ms }
+    }
+
+    /// Whether the disk has been busy with one read, write or sync of the log for too long.
     pub fn has_hanging_disk(&self) -> bool {
         // At the end of a segment one sync covers two files and their directory.
         let log = self.store.log();
-        log.busy_ms().max(self.unstarted_sync_ms.load(Ordering::Relaxed))
+        let oldest_read_ms = self.log_reads_began_ms.lock().iter().min().copied();
+        let reading_ms = oldest_read_ms.map_or(0, |began_ms| platform::now_ms().saturating_sub(began_ms));
+        log.busy_ms().max(reading_ms).max(self.unstarted_sync_ms.load(Ordering::Relaxed))
             >= self.disk_timeout_ms.saturating_add(3 * log.slow_sync_ms())
     }
 
@@ -289,8 +315,20 @@ mod tests {
     use std::time::Duration;
 
     use holdfast_storage::store::StoreConfig;
+    use holdfast_test_support::wait::wait_until;
 
     use super::*;
+
+    #[test]
+    fn a_read_of_the_log_that_does_not_end_counts_as_a_hanging_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::open(directory.path(), StoreConfig::default()).unwrap().0;
+        let member = ShardMember::new(store, 1, 50);
+        let read = member.begin_log_read(platform::now_ms());
+        wait_until("the read to count as hanging", || member.has_hanging_disk());
+        drop(read);
+        wait_until("the disk to count as working", || !member.has_hanging_disk());
+    }
 
     #[test]
     fn positions_can_be_read_during_work_for_a_master_but_raising_the_fence_waits_for_it() {

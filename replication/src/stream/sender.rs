@@ -547,7 +547,13 @@ impl Stream {
         }
         let log = self.sender.member.store.log().clone();
         let mut moved = std::mem::take(cursor);
-        let work = move || (moved.read(&log, written, CHUNK_BYTES).map(drop), moved);
+        // The read outlives this connection if it hangs, so the thread that reads must report its end.
+        let running = self.sender.member.begin_log_read(platform::now_ms());
+        let work = move || {
+            let read = moved.read(&log, written, CHUNK_BYTES).map(drop);
+            drop(running);
+            (read, moved)
+        };
         let read;
         (read, *cursor) = platform::spawn_blocking(work)
             .await
