@@ -24,7 +24,7 @@ use crate::call::dispatch::{Handler, is_unflagged_write};
 use crate::call::group_limit::GroupLimit;
 use crate::call::{Call, Within, check_writable_with_slots};
 use crate::client::session::Session;
-use crate::cluster::route::{self, Request};
+use crate::cluster::route::{self, OnOwnPort, Request};
 use crate::config::Config;
 use crate::node::Node;
 use crate::node::permission::{self, Place};
@@ -366,9 +366,27 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         let changes_any = matches!(handler, Handler::NodeSlotBySlot(_)) && spec.has(Flag::Write);
         let all = changes_any.then(SlotId::all);
         for slot in all.into_iter().flatten().chain(slots) {
+            if !self.data.holds(slot) {
+                self.check_member_answers(slot)?;
+            }
             assert!(self.data.hold(slot), "outside a cluster a script can lock any slot");
         }
         Ok(())
+    }
+
+    /// In a replica set, applies to a key that the script has not declared the same check as to a declared key.
+    /// A script without declared keys starts on any member, even on one that has not joined the set.
+    fn check_member_answers(&self, slot: SlotId) -> CommandResult {
+        let Some(set) = self.node.replica_set() else { return Ok(()) };
+        let routes = &set.view().routes;
+        if routes.serves(slot) {
+            return Ok(());
+        }
+        match route::on_own_port(routes) {
+            OnOwnPort::AsReplica => Ok(()),
+            OnOwnPort::Waits => Err(RunAgain::OwnerUnsettled.into()),
+            OnOwnPort::Refuses(why) => Err(CommandError::OwnLimit(why.into())),
+        }
     }
 
     fn hold_in_cluster(&mut self, slot: SlotId, spec: &CommandSpec) -> CommandResult {

@@ -118,6 +118,10 @@ fn timed_a_member_that_is_cut_off_closes_its_port_and_its_clients_are_given_noth
         &mut set.client(0),
         &[("GET k", "MASTERDOWN This replica set is not formed"), ("ROLE", "slave")],
     );
+    for script in ["return redis.call('GET', 'k')", "return redis.call('INCR', 'k')"] {
+        let refusal = set.client(0).call(&["EVAL", script, "0"]);
+        assert!(refusal.is_error_code("MASTERDOWN"), "an undeclared key: {refusal}");
+    }
     assert!(TcpStream::connect(set.service_address(0)).is_err());
     set.form();
     let (mut forwarded, mut own) = (set.service_client(1), set.service_client(0));
