@@ -374,8 +374,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         Ok(())
     }
 
-    /// In a replica set, applies to a key that the script has not declared the same check as to a declared key.
-    /// A script without declared keys starts on any member, even on one that has not joined the set.
+    /// In a replica set, applies to a key that the script has not declared the same check as to a declared
+    /// key. A script without declared keys starts on any member, even on one that has not joined the set.
     fn check_member_answers(&self, slot: SlotId) -> CommandResult {
         let Some(set) = self.node.replica_set() else { return Ok(()) };
         let routes = &set.view().routes;

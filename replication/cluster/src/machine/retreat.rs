@@ -76,8 +76,8 @@ impl Cluster {
     /// acknowledged write, so the election can finish without this node.
     fn step_down(&mut self, now_ms: u64, shard: ShardId, shard_config: &ShardConfig, out: &mut Outputs) {
         let is_stalled = self.diagnosis.delays.all_stalled_ms() > self.settings.replica_lag_max_ms;
-        // A replica that cannot connect to this node sends it no gossip, so this node suspects the replica. But
-        // the replica still accepts echoes, which shows that it runs and is ready for the log.
+        // A replica that cannot connect to this node sends it no gossip, so this node suspects the replica.
+        // But the replica still accepts echoes, which shows that it runs and is ready for the log.
         let accepts_echoes = is_stalled
             && shard_config.replicas.len() == 1
             && self.settings.write_ack == WriteAck::InSync

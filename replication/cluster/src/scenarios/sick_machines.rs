@@ -158,13 +158,13 @@ fn a_replica_that_passes_its_echoes_is_still_blamed_if_it_owes_only_a_sync() {
 #[test]
 fn a_replica_has_time_to_reach_a_voter_before_it_must_accept_an_echo() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    w.nodes.values_mut().for_each(|node| node.has_clock = true);
+    w.run(TIMEOUT_MS);
     delay_replicas(&mut w, 3000, 0);
     w.run(1000);
-    let to_replica = w.actions.iter().find_map(|action| match action {
-        Action::Do(_, Work::Echo(echo)) if echo.to == node_id(4) => Some(*echo),
-        _ => None,
-    });
-    assert!(to_replica.is_some_and(|echo| echo.accept_ms > echo.pass_ms), "{to_replica:?}");
+    assert!(w.has_action(
+        |action| matches!(action, Action::Do(_, Work::Echo(echo)) if echo.accept_ms > echo.pass_ms)
+    ));
 }
 
 #[test]

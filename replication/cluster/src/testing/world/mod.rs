@@ -17,6 +17,7 @@ use std::vec::Vec;
 
 use holdfast_ids::{ClusterId, Epoch, LogPoint, NodeId, ShardId};
 
+use crate::gossip::cluster_time::OwnClocks;
 use crate::gossip::random::Random;
 use crate::in_sync::evidence::{CommitDelays, Verdicts};
 use crate::testing::node_number;
@@ -60,6 +61,8 @@ pub struct Node {
     pub fills_link: bool,
     /// Its connections carry one fetch of an echo, but not more.
     pub loses_long_echoes: bool,
+    /// Its pongs carry the time, which lets the other nodes measure round trips.
+    pub has_clock: bool,
     /// Each fetch of its own echoes takes this long.
     pub fetch_ms: u64,
     /// Its old connections work, but its firewall refuses new ones.
@@ -218,6 +221,7 @@ impl World {
             cannot_connect_back: false,
             fills_link: false,
             loses_long_echoes: false,
+            has_clock: false,
             fetch_ms: 0,
             refuses_connections: false,
             delays: CommitDelays::default(),
@@ -317,7 +321,11 @@ impl World {
                 node.applied = registry.clone();
             }
         }
-        let out = node.core.as_mut().unwrap().step(now_ms, input);
+        let core = node.core.as_mut().unwrap();
+        if node.has_clock {
+            core.set_own_clocks(OwnClocks { machine_ms: now_ms, uptime_ms: now_ms });
+        }
+        let out = core.step(now_ms, input);
         node.next_tick_ms = node.next_tick_ms.min(out.wake_at_ms);
         self.answers.extend(out.answers.into_iter().map(|(_, answer)| answer.map(drop)));
         self.events.extend(out.events.into_iter().map(|event| (now_ms, id, event)));
