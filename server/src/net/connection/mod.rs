@@ -214,8 +214,10 @@ impl Connection {
                 self.check_shard_channels();
             }
             self.take_in_mail().await?;
-            // `take_in_mail` may have read input already, and `event` would not wake up for that input.
-            let event = if self.unread.len() > unread { Event::Woken } else { self.event().await? };
+            // `take_in_mail` may have read input or consumed a wake-up, and `event` would notice neither.
+            let has_work = self.unread.len() > unread
+                || self.session.info.must_check_shard_channels.load(Ordering::Relaxed);
+            let event = if has_work { Event::Woken } else { self.event().await? };
             let count = match event {
                 Event::Read(0) => {
                     self.on_end_of_input()?;
