@@ -21,7 +21,9 @@ pub(super) fn highest(source: &mut NodeClient) -> Result<Option<i64>> {
         return Ok(None);
     }
     let state: State = decode(&source.call::<Vec<u8>>(&["HF.STANDBY", "STATE", "FULL"])?)?;
-    Ok(Some(state.survey.context("the node is not a master")?.tokens))
+    let own = state.survey.context("the node is not a master")?.tokens;
+    // A standby issues no tokens, but remembers the highest ones of its source.
+    Ok(Some(own.max(state.progress.tokens).max(state.role.tokens)))
 }
 
 /// Makes all future tokens of the target greater than `highest`.
