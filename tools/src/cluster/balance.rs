@@ -132,7 +132,12 @@ pub(super) fn drain_master(
     copies: CopiesOption,
     out: &mut dyn Write,
 ) -> Result<()> {
-    Plan::for_cluster(cluster, Goal::Drain(node))?.carry_out(cluster, copies, out)?;
+    // A plan would also even out the other masters, which nobody has asked for if this one is empty already.
+    let is_drained = |line: &NodeLine| line.is_at(node) && line.master.is_none() && line.slots.is_empty();
+    let mut known = cluster.connect()?;
+    if known.replica_set()?.is_some() || !known.cluster_nodes()?.iter().any(is_drained) {
+        Plan::for_cluster(cluster, Goal::Drain(node))?.carry_out(cluster, copies, out)?;
+    }
     let lines = cluster.connect()?.cluster_nodes()?;
     if let Some(line) = lines.iter().find(|line| line.id.starts_with(node) || line.is_at(node))
         && let Ok(mut drained) = NodeClient::connect(&line.host, line.port, &cluster.login)

@@ -54,11 +54,10 @@ fn remove_shard(cluster: &NamedNode, node: &str, copies: CopiesOption, out: &mut
     );
     let lines = known.cluster_nodes()?;
     let named = find(&lines, node)?;
-    let master_id = named.master.as_ref().unwrap_or(&named.id);
-    let (mut leaving, staying): (Vec<&NodeLine>, Vec<&NodeLine>) =
-        lines.iter().partition(|line| line.master.as_ref().unwrap_or(&line.id) == master_id);
+    let master_id = master_of(named);
+    let staying = lines.iter().filter(|line| master_of(line) != master_id);
     // The node that the operator has named with `--node` may be one of those that leave.
-    let running = staying.into_iter().filter(|line| !line.has("fail"));
+    let running = staying.filter(|line| !line.has("fail"));
     let asked = running.max_by_key(|line| line.has("myself")).context(
         "no node of another shard is running, so this shard cannot be removed. Nothing was changed",
     )?;
@@ -68,12 +67,34 @@ fn remove_shard(cluster: &NamedNode, node: &str, copies: CopiesOption, out: &mut
         NamedNode { host: asked.host.clone(), port: asked.port, ..cluster.clone() }
     };
     let master = find(&lines, master_id)?;
-    if !(master.has("fail") && master.slots.is_empty()) {
-        drain_master(cluster, &master.address(), copies, out)?;
-    }
+    ensure!(
+        !master.has("fail"),
+        "the shard's master {} has failed, so it is unknown whether an archive or a standby still needs the \
+         shard's log. Nothing was changed. Start the master, or remove each member without --shard",
+        master.address()
+    );
+    drain_master(cluster, &master.address(), copies, out)?;
+    let info = NodeClient::at(&master.address(), &cluster.login)?.fields(&["INFO", "replication"])?;
+    ensure!(
+        !info.contains_key("standby_slowest"),
+        "the shard has no slots any more, but a standby may still need its log, so no member was removed. \
+         Wait until holdfast standby status says OK, and then remove each member without --shard"
+    );
+    // Draining can take hours. Meanwhile a replica may have moved to another shard, which now needs it.
+    let now = cluster.connect()?.cluster_nodes()?;
+    ensure!(
+        now.iter().any(|line| line.id == master.id && line.master.is_none() && line.slots.is_empty()),
+        "the shard has changed while it was drained, so no member was removed. Run this command again"
+    );
+    let mut leaving = Vec::from_iter(now.iter().filter(|line| master_of(line) == master.id));
     // Replicas that are out of sync go first, because the last replica in sync cannot leave before them.
     leaving.sort_by_key(|line| (line.id == named.id, line.master.is_none(), line.has("insync")));
     leaving.iter().try_for_each(|line| remove_member(cluster, &line.id, out))
+}
+
+/// The id of the master of a node's shard.
+fn master_of(line: &NodeLine) -> &str {
+    line.master.as_ref().unwrap_or(&line.id)
 }
 
 fn remove_member(cluster: &NamedNode, node: &str, out: &mut dyn Write) -> Result<()> {
