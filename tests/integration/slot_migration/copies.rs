@@ -87,6 +87,8 @@ fn whole_shards_join_and_leave_and_a_drained_shard_gets_no_slots_meanwhile() {
     assert!(cluster.ask(0, &["SET", "key", "kept"]).is_ok());
 
     assert_has(&run(&format!("add {second} --with-replica {second}")).unwrap_err(), &["named twice"]);
+    let taken = run(&format!("add {second} --with-replica {first_replica}")).unwrap_err();
+    assert_has(&taken, &["is a replica in another shard"]);
     let add_second = format!("add {second} --with-replica {second_replica}");
     assert_has(&run(&add_second).unwrap(), &["8192 slots were moved"]);
     assert_has(&run(&add_second).unwrap(), &["is a replica already", "no slots have to move"]);

@@ -101,6 +101,12 @@ fn check_new_shard(cluster: &NamedNode, master: &str, replicas: &[String]) -> Re
             .context("every node of the new shard must be running. Nothing was changed")?;
         ensure!(ids.insert(id), "{address} is named twice. Nothing was changed");
     }
+    let lines = cluster.connect()?.cluster_nodes()?;
+    let is_in_other_shard =
+        |line: &&NodeLine| line.master.as_ref().is_some_and(|master| !ids.contains(master));
+    if let Some(line) = lines.iter().filter(|line| ids.contains(&line.id)).find(is_in_other_shard) {
+        bail!("{} is a replica in another shard. Nothing was changed", line.address());
+    }
     Ok(())
 }
 
