@@ -82,7 +82,15 @@ impl Masters {
             let own_port = node.port_behind_sentinel()?.filter(|own| *own != port).with_context(|| {
                 format!("{address} is a Sentinel, which has no keys: name its master, or use sentinel://{address}/NAME")
             })?;
-            return Self::ask(&address_text(&host, own_port), login);
+            // Through a tunnel, the member's own port may lead to a different server. A sentinel port
+            // reports the member's id as its `run_id`.
+            let own = address_text(&host, own_port);
+            let id: String = NodeClient::at(&own, login)?.call(&["CLUSTER", "MYID"])?;
+            ensure!(
+                node.fields(&["INFO", "server"])?.get("run_id") == Some(&id),
+                "{address} is a member's sentinel-port, but {own} is another server: name the member's own port"
+            );
+            return Self::ask(&own, login);
         }
         let as_master = |node: &NodeLine| (!node.slots.is_empty()).then(|| (node.host.clone(), node.port));
         let addresses = match &members {
