@@ -44,7 +44,7 @@ const LOSSES_MIN: u32 = 2;
 pub const FETCH_BYTES: u64 = 64 << 10;
 /// Each further fetch of a long echo may take this long, plus a usual round trip. That is a link of 500 KB/s.
 const FETCH_MS: u64 = 130;
-/// A long echo is *fast* if each fetch takes this long at most, apart from round trips. That is 2 MB/s, twice
+/// An echo is *fast* if each fetch takes this long at most, apart from round trips. That is 2 MB/s, twice
 /// the rate below which a replica counts as slow.
 const FAST_FETCH_MS: u64 = 32;
 /// An echo with few fetches is fast within this time, which is less than a slow acknowledgement takes.
@@ -196,7 +196,7 @@ impl Echoes {
                 self.longest_fast_pass = 0;
             }
             self.longest_pass = self.longest_pass.max(self.fetches);
-            if self.fetches == 1 || now_ms <= self.is_fast_until_ms {
+            if now_ms <= self.is_fast_until_ms {
                 self.longest_fast_pass = self.longest_fast_pass.max(self.fetches);
             }
             self.passes_in_a_row += 1;

@@ -82,6 +82,7 @@ impl Cluster {
             delays.replicas.iter().filter_map(|replica| Some(self.table.get(replica.node)?.round_trip));
         let queue_ms = round_trips.filter_map(|trip| Some(trip.latest_ms() - trip.ms()?)).min().unwrap_or(0);
         self.diagnosis.link_load.observe(now_ms, &delays, are_replicas_slow, queue_ms);
+        self.diagnosis.peak_backlog.note(now_ms, if are_replicas_slow { delays.all_owed_bytes() } else { 0 });
         self.diagnosis.delays = delays;
         if are_replicas_slow && self.hears_no_other_machine(now_ms) {
             self.diagnosis.echoes.note_outage(now_ms);
@@ -215,7 +216,7 @@ impl Cluster {
 
     /// How many fetches an echo to a third machine must have carried before the only replica is blamed.
     fn fetches_to_blame(&self) -> u8 {
-        let for_backlog = self.diagnosis.delays.all_owed_bytes().div_ceil(FETCH_BYTES);
+        let for_backlog = self.diagnosis.peak_backlog.bytes().div_ceil(FETCH_BYTES);
         u8::try_from(for_backlog).unwrap_or(u8::MAX).clamp(1, FETCHES_TO_BLAME_MAX)
     }
 

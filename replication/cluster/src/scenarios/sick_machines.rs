@@ -137,6 +137,18 @@ fn a_slow_replica_is_blamed_only_if_the_path_to_a_third_machine_is_clearly_faste
 }
 
 #[test]
+fn a_backlog_that_drains_between_large_writes_does_not_shorten_the_echoes() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    hold_up_replica_4(&mut w);
+    w.nodes.get_mut(&node_id(1)).unwrap().fetch_ms = 100;
+    delay_replicas(&mut w, 0, 12_000);
+    for owed_bytes in [600_000, 30_000].repeat(30) {
+        w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas[0].owed_bytes = owed_bytes;
+        assert_eq!(w.run_until(800, |w| blame_of_replica_4(w) == Blame::Chronic), None);
+    }
+}
+
+#[test]
 fn a_master_steps_down_if_its_echoes_are_refused_although_the_voters_run() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     w.nodes.get_mut(&node_id(1)).unwrap().refuses_connections = true;
