@@ -41,6 +41,8 @@ pub enum Packets {
     LargeAboveRate(u32),
     /// The packets that open a connection.
     Opening,
+    /// Every packet on the connections that the packets' sender has opened.
+    FromDialer,
 }
 
 /// The machines and the bridge. They are removed when this is dropped.
@@ -162,6 +164,7 @@ impl Network {
                 format!("meta length > 1400 limit rate over {kib} kbytes/second ")
             }
             Packets::Opening => "tcp flags == syn ".to_owned(),
+            Packets::FromDialer => "tcp sport >= 32768 ".to_owned(),
         };
         let mut command = String::from("nft add table inet loss ; ");
         command += "add chain inet loss arriving { type filter hook input priority 0 ; }";

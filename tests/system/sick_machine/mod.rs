@@ -98,6 +98,18 @@ fn timed_a_master_keeps_its_only_replica_if_its_traffic_to_each_destination_is_l
     destroy_sick_machine(combination, Destruction::AfterMeasuring);
 }
 
+#[test]
+#[ignore = "it takes a minute: .ci/stress real-sick-machines-1"]
+fn timed_a_master_does_not_step_down_for_a_replica_that_could_not_send_its_log() {
+    let combination = Combination {
+        sickness: Sickness::CannotDialOrSendLarge,
+        place: Place::Replica,
+        load: Load::Light,
+        layout: Layout::WithWitness,
+    };
+    destroy_sick_machine(combination, Destruction::AfterMeasuring);
+}
+
 /// Prints one row for each combination. Returns the rows of those that have failed.
 fn run_all<S: Store>(combinations: Vec<(usize, Combination)>) -> Vec<String> {
     require_programs(&["ip", "nft", "tc", "fsfreeze"]);

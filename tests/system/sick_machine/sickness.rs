@@ -27,6 +27,9 @@ pub enum Sickness {
     /// The machine cannot open connections, and large packets to it are lost, which ends its log stream. Its
     /// pings pass. This sickness has a test of its own, and is not in [`Self::ALL`].
     CannotConnect,
+    /// The machine's own connections to the first other machine carry nothing, and its large outgoing packets
+    /// are lost. This sickness has a test of its own, and is not in [`Self::ALL`].
+    CannotDialOrSendLarge,
     /// The machine sends at most 250 KiB per second to each other machine, which is enough for short echoes.
     /// This sickness has a test of its own, and is not in [`Self::ALL`].
     LimitPerDestination,
@@ -96,6 +99,10 @@ impl Sickness {
             Self::CannotConnect => {
                 patient.lose_outgoing(Packets::Opening)?;
                 network.lose(&patient.others(), machine, Packets::LargerThan(1400))?;
+            }
+            Self::CannotDialOrSendLarge => {
+                network.lose(&[machine], patient.others()[0], Packets::FromDialer)?;
+                patient.lose_outgoing(Packets::LargerThan(1400))?;
             }
             Self::LimitPerDestination => patient.lose_outgoing(Packets::LargeAboveRate(250))?,
             Self::OutgoingLost => patient.lose_outgoing(Packets::All)?,

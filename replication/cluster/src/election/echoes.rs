@@ -18,6 +18,8 @@ const PASS_MS: u64 = 300;
 /// An echo uses two new connections. For each one, TCP, TLS and the hello need five round trips. The requests
 /// and TCP's slow start need four more.
 const ROUND_TRIPS: u64 = 14;
+/// A replica's test with a voter needs one connection, and one exchange during TCP's slow start.
+const ROUND_TRIPS_TO_VOTER: u64 = 8;
 /// An echo that has not passed counts as lost after this much more time.
 const LOST_AFTER_MS: u64 = 1200;
 /// The least time between the beginnings of two echoes while replicas are slow.
@@ -71,11 +73,11 @@ pub struct Echo {
 }
 
 impl Echo {
-    /// Gives a replica time to connect to a voter that is up to `round_trip_ms` away. A replica without a
-    /// replication stream does that before it accepts an echo.
+    /// Gives a replica time to test its path to a voter that is up to `round_trip_ms` away. A replica without
+    /// a replication stream does that before it accepts an echo.
     #[must_use]
     pub fn with_time_to_reach_voter(self, round_trip_ms: u64) -> Self {
-        Self { accept_ms: self.accept_ms + ROUND_TRIPS / 2 * round_trip_ms, ..self }
+        Self { accept_ms: self.accept_ms + ROUND_TRIPS_TO_VOTER * round_trip_ms, ..self }
     }
 }
 

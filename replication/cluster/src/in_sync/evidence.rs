@@ -28,8 +28,8 @@ pub fn slow_after_ms(usual_round_trip_ms: u64, owed_bytes: u64, tolerated_ms: u6
     SLOW_MS.max(tolerated_ms).saturating_add(2 * usual_round_trip_ms + for_backlog_ms)
 }
 
-/// The largest backlog of the last one or two periods of [`WINDOW_MS`]. The backlog at one instant says little,
-/// because it shrinks to nothing at the end of every large write.
+/// The largest backlog of the last one or two periods of [`WINDOW_MS`]. The backlog at one instant says
+/// little, because it shrinks to nothing at the end of every large write.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct PeakBacklog {
     present_bytes: u64,

@@ -20,6 +20,8 @@ use crate::stream::role::RoleAction;
 
 /// Lower bound of a liveness probe's timeout, which is otherwise the node timeout.
 const PROBE_MS_MIN: u64 = 2000;
+/// A replica abandons its test with a third machine after this time. Its master has stopped waiting by then.
+const THIRD_MACHINE_MS_MAX: u64 = 10_000;
 
 impl Driver {
     /// Carries out an action, or passes it to the task that is responsible for it. Returns the next input for
@@ -130,12 +132,19 @@ impl Driver {
         let third_voter = self.cluster.voter_on_third_machine(connection.peer).filter(|_| is_disconnected);
         let third_voter = third_voter.and_then(|voter| Some((voter, self.book.bus_of(voter)?)));
         let is_ready = move |purpose| async move {
-            // If this replica can connect neither to its master nor to a third machine, then the fault is
-            // with this replica and not with the master.
-            if let Some((voter, address)) = third_voter
-                && connect(&me, address, FrameKind::Echo, Some(voter)).await.is_err()
-            {
-                return false;
+            // If this replica cannot exchange large messages with a third machine either, then the fault is
+            // with this replica. The master must not step down for it, because it could not send its own log.
+            if let Some((voter, address)) = third_voter {
+                let exchange = async {
+                    let Ok((connection, _)) = connect(&me, address, FrameKind::Echo, Some(voter)).await
+                    else {
+                        return false;
+                    };
+                    echo::comes_back(connection).await
+                };
+                if platform::within_ms(THIRD_MACHINE_MS_MAX, exchange).await != Some(true) {
+                    return false;
+                }
             }
             let check = async move {
                 let is_ready = member.is_ready_for_log().await;
