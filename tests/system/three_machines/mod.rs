@@ -330,7 +330,12 @@ END
             testbed.lan.disconnect(testbed.machines[machine].name()).expect("the cable is cut");
             wait_until("the others serve everything", || serves_without(machine));
             let node = NodeLocation { machine, port: 7000 };
+            let old_pid = testbed.property(node, "MainPID").expect("systemctl answers");
             testbed.on(node, "systemctl restart --no-block %").expect("restarted");
+            // The old process reports the same status as the new one while it stops, so wait for the new one.
+            wait_until("a new process runs", || {
+                testbed.property(node, "MainPID").is_ok_and(|pid| pid != old_pid && pid != "0")
+            });
             let waits = "waiting for a majority of the voters";
             wait_until("it says what it waits for", || {
                 testbed.property(node, "StatusText").is_ok_and(|text| text == waits)
