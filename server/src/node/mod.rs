@@ -13,6 +13,8 @@ mod settings_state;
 mod memory;
 /// Records the cost of commands.
 mod costs;
+/// Lets the requests that have waited for a long script go before the next script.
+mod script_waiters;
 /// Tracks how long there have been too few replicas for writes.
 mod shortage;
 /// Checks that a write may run, and counts replicas.
@@ -246,6 +248,8 @@ pub struct LuaCode {
     pub scripts: Scripts,
     /// Libraries of functions.
     pub libraries: Libraries,
+    /// The requests that wait for the end of a long script.
+    pub waiters: script_waiters::ScriptWaiters,
 }
 
 /// The state of the FT commands.

@@ -40,7 +40,8 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
                 .max(2 * config.cluster_node_timeout)
                 .saturating_add(config.busy_reply_threshold.max(config.script_rollback_threshold));
             let deadline_ms = *session.retry.deadline_ms.get_or_insert(now_ms.saturating_add(timeout_ms));
-            let deadline_ms = if node.lua.scripts.has_long_running() {
+            let is_script_running = node.lua.scripts.has_long_running();
+            let deadline_ms = if is_script_running {
                 // Extend the deadline while a long script runs, because the script has its own time limit.
                 *session.retry.deadline_ms.insert(deadline_ms.max(now_ms + TIMEOUT_MS))
             } else {
@@ -52,9 +53,12 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
             }
             if now_ms < deadline_ms {
                 let waited_ms = timeout_ms.saturating_sub(deadline_ms - now_ms);
-                return Ok(Box::pin(platform::sleep_ms(
-                    (waited_ms / 20).clamp(TRY_AGAIN_MS.0, TRY_AGAIN_MS.1),
-                )));
+                let delay_ms = (waited_ms / 20).clamp(TRY_AGAIN_MS.0, TRY_AGAIN_MS.1);
+                if is_script_running {
+                    session.retry.has_waited_for_script = true;
+                    return Ok(Box::pin(node.lua.waiters.wait(delay_ms)));
+                }
+                return Ok(Box::pin(platform::sleep_ms(delay_ms)));
             }
             let text = "TRYAGAIN The request has waited too long for a slot, an index or this node's role, and has not run";
             Err(CommandError::Text(text.into()))
@@ -67,6 +71,7 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
 #[cold]
 pub(super) fn forget(session: &mut Session) -> u64 {
     session.retry.deadline_ms = None;
+    session.retry.has_waited_for_script = false;
     session.retry.long_search.take().map_or(0, |search| search.took_ns)
 }
 
@@ -74,6 +79,7 @@ pub(super) fn forget(session: &mut Session) -> u64 {
 mod tests {
     use crate::node::testing::TestNode;
     use crate::request::Outcome;
+    use crate::request::outcome::Stop;
 
     #[test]
     fn a_request_is_tried_for_longer_than_the_voters_may_stand_still() {
@@ -91,6 +97,26 @@ mod tests {
         test.node.store.slots().close_to_commands();
         client.session.retry.deadline_ms = Some(0);
         assert!(matches!(client.request("SET k v"), Outcome::RetryAfter(_)));
+    }
+
+    #[test]
+    fn a_new_script_gives_way_to_a_request_that_has_waited_for_a_long_one() {
+        let test = TestNode::standalone();
+        let (mut waiter, mut scripter) = (test.client(), test.client());
+        let script = test.node.lua.scripts.begin_long_work();
+        let Ok(delay) =
+            super::delay(&test.node, Stop::TryAgain, &mut waiter.session, &test.node.config.snapshot())
+        else {
+            panic!("the request is retried");
+        };
+        drop(script);
+        test.node.lua.waiters.wake();
+        let woken_ms = crate::platform::monotonic_ms();
+        let gives_way = matches!(scripter.request("EVAL return(1) 0"), Outcome::RetryAfter(_));
+        assert!(gives_way || crate::platform::monotonic_ms() > woken_ms + 50, "the priority is still valid");
+        assert_eq!(waiter.call("EVAL return(2) 0"), "2");
+        drop(delay);
+        assert_eq!(scripter.call("EVAL return(1) 0"), "1");
     }
 
     #[test]

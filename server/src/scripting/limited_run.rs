@@ -55,16 +55,24 @@ pub fn run_limited(
     session.set_readonly(readonly);
     session.select(selected);
     context.data.select(selected);
-    if running.begins_again() {
+    let was_long = running.is_long();
+    let begins_again = running.begins_again();
+    let aborted = running.aborted().map(str::to_owned);
+    // The woken requests must find that the script has ended, so that they queue for its slots.
+    drop(running);
+    if was_long {
+        node.lua.waiters.wake();
+    }
+    if begins_again {
         // The request must run again even if the script has caught the error with `pcall`.
         return Err(RunAgain::ScriptRestarts.into());
     }
     let error = result.as_ref().err().map(CommandError::to_string);
-    match (running.aborted(), error) {
+    match (aborted, error) {
         // Prefer the script's error text, which has the line number, unless the script has raised a different
         // error.
         (Some(why), error) => {
-            let text = error.filter(|error| error.starts_with(why)).unwrap_or_else(|| why.to_owned());
+            let text = error.filter(|error| error.starts_with(&why)).unwrap_or(why);
             return Err(CommandError::Aborted(text.into()));
         }
         (None, Some(error)) if take_own_limit() => return Err(CommandError::Aborted(error.into())),

@@ -79,6 +79,27 @@ fn a_script_may_use_the_nodes_margin_of_memory_and_no_more() {
 }
 
 #[test]
+fn a_client_that_sends_long_scripts_without_a_pause_does_not_starve_the_others() {
+    const SCRIPT: &str = "local began = os.clock() while os.clock() - began < 0.06 do end \
+                          return redis.call('llen', KEYS[1])";
+    const WRITES: usize = 5;
+    let node = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
+    let mut scripter = node.client();
+    // At least one of the writers has another worker than the scripts.
+    let writers = [node.client(), node.client()];
+    let all_writes = (writers.len() * WRITES).to_string();
+    start(&node, &mut scripter, &["EVAL", &SCRIPT.replace("0.06", "0.5"), "1", "list"], 20);
+    std::thread::scope(|scope| {
+        for mut writer in writers {
+            scope.spawn(move || (0..WRITES).for_each(|_| drop(writer.say("RPUSH list element"))));
+        }
+        scripter.read().expect("the first script ends");
+        let sees_all_writes = |_| scripter.call(&["EVAL", SCRIPT, "1", "list"]).flat() == all_writes;
+        assert!((0..4 * WRITES).any(sees_all_writes), "most scripts are followed by a write");
+    });
+}
+
+#[test]
 fn a_full_cache_takes_writes_while_a_long_script_holds_an_expired_key() {
     let options =
         ["--maxmemory", "6mb", "--maxmemory-policy", "allkeys-lru", "--enable-debug-command", "yes"];

@@ -197,6 +197,8 @@ pub struct RetryState {
     pub deadline_ms: Option<u64>,
     /// The search that the next request waits for. It is set only while the retry deadline is set.
     pub long_search: Option<Box<LongSearch>>,
+    /// The next request has waited for a long script. It is set only while the retry deadline is set.
+    pub has_waited_for_script: bool,
     /// What MONITOR has shown of the current request.
     pub monitor_lines: MonitorLines,
 }

@@ -13,12 +13,15 @@ impl<'r> Run<'r> {
     ///
     /// # Errors
     /// [`Stop::TryAgain`] if a long script holds one of the slots. Waiting for that script would hold up the
-    /// worker's other clients.
+    /// worker's other clients. A new script also stops while the requests that have waited for one go first.
     #[inline(always)]
     pub(super) fn lock(&mut self, ids: &[SlotId], scratch: &'r mut Scratch) -> Result<LockedSlots<'r>, Stop> {
         let node = self.node;
         let needs = &self.request.needs;
         if node.lua.scripts.has_long_running() && !are_unlocked(node, ids, *needs) {
+            return Err(Stop::TryAgain);
+        }
+        if needs.locks_more && !self.session.retry.has_waited_for_script && node.lua.waiters.have_priority() {
             return Err(Stop::TryAgain);
         }
         // A script that has just begun may turn out to be long while this request waits for it.
