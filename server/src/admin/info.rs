@@ -463,6 +463,14 @@ fn safety(node: &Node, text: &mut String) {
     if let Some((what, remedy)) = super::info_replication::slow_writes_problem(node) {
         line(text, format_args!("{PROBLEM_PREFIX}slow_writes:{what}{BEFORE_REMEDY}{remedy}"));
     }
+    if let Some(percent) = node.diagnostics.long_commands.percent_if_mostly(platform::monotonic_ms()) {
+        let what = format!(
+            "long commands or scripts have run for {percent} % of the last 20 s, and other requests for their \
+             slots have had to wait"
+        );
+        let remedy = "find them with SLOWLOG GET, and split their work (docs/operations/runbook/slow.md)";
+        line(text, format_args!("{PROBLEM_PREFIX}long_commands:{what}{BEFORE_REMEDY}{remedy}"));
+    }
     if let Some(why) = readiness::why_not_forwarding(node) {
         let what =
             format!("this node cannot forward its clients' requests to the master, and is not ready: {why}");

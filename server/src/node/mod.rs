@@ -94,6 +94,7 @@ use crate::psync::replicas::PsyncReplicas;
 use crate::stats::counters::Stats;
 use crate::stats::hot_keys::HotKeys;
 use crate::stats::latency::Latency;
+use crate::stats::long_commands::LongCommands;
 use crate::stats::slot_costs::SlotCosts;
 use service_state::ServiceState;
 use shutdown::Shutdown;
@@ -239,6 +240,8 @@ pub struct Diagnostics {
     pub hot_keys: HotKeys,
     /// Events that took long (LATENCY).
     pub latency: Latency,
+    /// How much of the recent past long commands have taken (`holdfast status`).
+    pub long_commands: LongCommands,
 }
 
 /// The Lua code that a node knows.
