@@ -39,6 +39,9 @@ const DISTRUST_AFTER_OUTAGE_MS: u64 = 2 * WATCH_INTERVAL_MS;
 const OUTAGE_EXPLAINS_MS: u64 = 2 * WINDOW_MS;
 /// A link is unreliable if this many echoes have failed within [`WINDOW_MS`].
 const FAILURES_MIN: usize = 3;
+/// A late echo to a third machine is excused by this many failed echoes to the replica. If this node's own
+/// link were at fault, both kinds would fail about equally often.
+const REPLICA_FAILURES_PER_EXCUSE: usize = 8;
 /// A link is broken if this many echoes in a row were lost. They go to different voters, if there are
 /// several.
 const LOSSES_MIN: u32 = 2;
@@ -129,6 +132,8 @@ pub struct Echoes {
     /// When echoes were late or lost.
     failures_ms: VecDeque<u64>,
     has_last_failed: bool,
+    /// When an echo was last lost, and not merely late.
+    lost_ms: Option<u64>,
     /// When the last echo ended, unless it was lost.
     got_through_ms: Option<u64>,
     /// When an echo last failed because this node's own traffic saturated the link.
@@ -209,6 +214,9 @@ impl Echoes {
         self.passes_in_a_row = 0;
         while self.failures_ms.pop_front_if(|failed_ms| *failed_ms + WINDOW_MS < now_ms).is_some() {}
         self.failures_ms.push_back(now_ms);
+        if outcome == EchoOutcome::Lost {
+            self.lost_ms = Some(now_ms);
+        }
         // A single failure may be the other node's fault.
         if self.has_last_failed && self.is_distrusted(now_ms) {
             self.distrust(now_ms);
@@ -247,10 +255,25 @@ impl Echoes {
     /// Whether the last `count` echoes have passed, and none has failed lately. On a link that flaps, a few
     /// echoes in a row can pass by luck.
     pub fn have_passed(&self, now_ms: u64, count: u32) -> bool {
+        self.are_passing(now_ms, count) && self.recent_failures(now_ms) == 0
+    }
+
+    /// Like [`Self::have_passed`], but one or two late echoes are excused if the echoes to the replica have
+    /// failed far more often. A busy machine answers late now and then, and each late answer would otherwise
+    /// keep a sick replica in the in-sync set for another [`WINDOW_MS`].
+    pub fn have_passed_unlike(&self, replica_echoes: &Self, now_ms: u64, count: u32) -> bool {
+        let failures = self.recent_failures(now_ms);
+        let were_only_late = self.lost_ms.is_none_or(|lost_ms| lost_ms + WINDOW_MS < now_ms);
+        let are_excused = were_only_late
+            && failures < FAILURES_MIN
+            && replica_echoes.recent_failures(now_ms) >= REPLICA_FAILURES_PER_EXCUSE * failures;
+        self.are_passing(now_ms, count) && (failures == 0 || are_excused)
+    }
+
+    fn are_passing(&self, now_ms: u64, count: u32) -> bool {
         self.passes_in_a_row >= count
             && self.is_recent(now_ms)
             && self.passes_until_ms.is_none_or(|until_ms| now_ms <= until_ms)
-            && self.recent_failures(now_ms) == 0
             && !self.are_crowded_out(now_ms)
     }
 
@@ -358,6 +381,29 @@ mod tests {
         assert!(echoes.have_passed(now_ms, 3));
         echoes.begin(now_ms, &[node_id(3)], EchoPurpose::OwnLink, 1, |_| 1);
         assert!(!echoes.have_passed(now_ms + 2 * PASS_MS, 3), "the running echo is late already");
+    }
+
+    #[test]
+    fn a_few_late_echoes_are_excused_only_by_many_more_failures_of_the_replica() {
+        let late = Some(400);
+        let cases: [(&[Option<u64>], usize, bool); 6] = [
+            (&[late], 8, true),
+            (&[late], 7, false),
+            (&[late, late], 16, true),
+            (&[late, late], 15, false),
+            (&[late, late, late], 24, false),
+            (&[None], 24, false),
+        ];
+        for (own_failures, replica_failures, is_excused) in cases {
+            let mut replica_echoes = Echoes::default();
+            send(&mut replica_echoes, &mut 100_000, &alloc::vec![late; replica_failures]);
+            let mut echoes = Echoes::default();
+            let mut now_ms = 110_000;
+            send(&mut echoes, &mut now_ms, own_failures);
+            send(&mut echoes, &mut now_ms, &[Some(5); 3]);
+            let have_passed = echoes.have_passed_unlike(&replica_echoes, now_ms, 3);
+            assert_eq!(have_passed, is_excused, "{own_failures:?}, {replica_failures}");
+        }
     }
 
     #[test]

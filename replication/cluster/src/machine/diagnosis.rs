@@ -312,7 +312,9 @@ impl Cluster {
             && echoes.have_carried(self.fetches_to_blame())
             && !self.is_behind_full_link(now_ms, replica);
         let is_at_fault = awaits_own_sync || is_worse_than_third_machine;
-        let do_echoes_accuse = |count| is_only_replica && is_at_fault && echoes.have_passed(now_ms, count);
+        let do_echoes_accuse = |count| {
+            is_only_replica && is_at_fault && echoes.have_passed_unlike(replica_echoes, now_ms, count)
+        };
         let holds_writes_up = self.are_waits_caused_outside(now_ms, delay.map_or(0, |delay| delay.waited_ms));
         let admits_stalls = report.is_some_and(|report| report.stalls) && !echoes.is_link_unreliable(now_ms);
         // A replica that makes progress may be slow only because no path from this machine is any faster.

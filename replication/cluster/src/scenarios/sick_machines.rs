@@ -137,6 +137,18 @@ fn a_slow_replica_is_blamed_only_if_the_path_to_a_third_machine_is_clearly_faste
 }
 
 #[test]
+fn an_echo_that_is_late_now_and_then_does_not_protect_a_replica_whose_echoes_all_fail() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    hold_up_replica_4(&mut w);
+    delay_replicas(&mut w, 0, 12_000);
+    w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas[0].owed_bytes = 2000;
+    w.nodes.get_mut(&node_id(1)).unwrap().fetch_ms = 400;
+    w.run(300);
+    w.nodes.get_mut(&node_id(1)).unwrap().fetch_ms = 0;
+    assert!(w.run_until(10_000, |w| blame_of_replica_4(w) == Blame::Chronic).is_some());
+}
+
+#[test]
 fn a_backlog_that_drains_between_large_writes_does_not_shorten_the_echoes() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     hold_up_replica_4(&mut w);
