@@ -179,8 +179,10 @@ impl Echoes {
         self.sent += 1;
         self.began_ms = now_ms;
         self.fetches = fetches;
+        // Further fetches get no time for round trips, because they are all requested at once. With such time,
+        // a distant voter would make any rate look fast.
         let fast_ms = FAST_MS_MIN.max(u64::from(fetches) * FAST_FETCH_MS);
-        self.is_fast_until_ms = now_ms + fast_ms + (ROUND_TRIPS + u64::from(fetches - 1)) * trip_ms;
+        self.is_fast_until_ms = now_ms + fast_ms + ROUND_TRIPS * trip_ms;
         let timeout_ms = pass_ms + LOST_AFTER_MS;
         // The steps of an echo to a replica are timed by its sender, so any answer counts as in time.
         self.passes_until_ms =
@@ -403,6 +405,18 @@ mod tests {
             send(&mut echoes, &mut now_ms, &[Some(5); 3]);
             let have_passed = echoes.have_passed_unlike(&replica_echoes, now_ms, 3);
             assert_eq!(have_passed, is_excused, "{own_failures:?}, {replica_failures}");
+        }
+    }
+
+    #[test]
+    fn a_distant_voter_does_not_make_a_slow_path_look_fast() {
+        // Connecting takes nine round trips of 80 ms. The rest is the time for 1 MiB at 600 KB/s and at 2 MB/s.
+        for (transfer_ms, is_fast) in [(1750, false), (525, true)] {
+            let mut echoes = Echoes::default();
+            echoes.begin(100_000, &[node_id(3)], EchoPurpose::OwnLink, 16, |_| 80);
+            echoes.end(100_000 + 9 * 80 + transfer_ms, EchoOutcome::Answered);
+            assert!(echoes.have_carried(16));
+            assert_eq!(echoes.have_carried_fast(16), is_fast);
         }
     }
 

@@ -122,8 +122,13 @@ pub async fn answer<IsReady: Future<Output = bool>>(
         if reports_steps {
             connection.writer.send(&[]).await.ok()?;
         }
-        for _ in 0..*message.get(1)? {
-            platform::within_ms(STEP_MS_MAX, is_answered(&mut back, &[SEND_BODY])).await?.then_some(())?;
+        // All fetches are requested at once, so that their time shows the link's rate and not its round trip.
+        let fetches = *message.get(1)?;
+        for _ in 0..fetches {
+            platform::within_ms(STEP_MS_MAX, back.writer.send(&[SEND_BODY])).await?.ok()?;
+        }
+        for _ in 0..fetches {
+            platform::within_ms(STEP_MS_MAX, has_answer(&mut back)).await?.then_some(())?;
         }
         connection.writer.send(&[]).await.ok()
     };
