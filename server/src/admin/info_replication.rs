@@ -129,6 +129,7 @@ pub fn culprit_name(culprit: Culprit) -> &'static str {
         Culprit::FullLink => "full_link",
         Culprit::Backlog => "backlog",
         Culprit::Connection => "connection",
+        Culprit::PathToReplica(_) => "path_to_replica",
         Culprit::Replica(_) => "replica",
     }
 }
@@ -137,6 +138,11 @@ pub fn culprit_name(culprit: Culprit) -> &'static str {
 pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
     let cluster = node.cluster.as_ref()?;
     let SlowWrites { culprit, percent } = cluster.slow_writes()?;
+    let address_of = |replica| {
+        let view = cluster.view();
+        let address = &view.node(replica)?.record.address;
+        Some(address_text(&address.ip, address.port))
+    };
     let cause = match culprit {
         Culprit::OwnProcess => "this master's process is stalled".to_owned(),
         Culprit::OwnDisk => "this master's disk is stalled".to_owned(),
@@ -150,11 +156,11 @@ pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
         Culprit::Connection => {
             "its connection to a replica is slow, although new connections are fast".to_owned()
         }
-        Culprit::Replica(replica) => {
-            let view = cluster.view();
-            let address = &view.node(replica)?.record.address;
-            format!("{} acknowledges them late", address_text(&address.ip, address.port))
-        }
+        Culprit::PathToReplica(replica) => format!(
+            "the acknowledgements of {} arrive late, and the cause may be on either machine",
+            address_of(replica)?
+        ),
+        Culprit::Replica(replica) => format!("{} acknowledges them late", address_of(replica)?),
     };
     let what = if percent == 0 {
         cause

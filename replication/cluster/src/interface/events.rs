@@ -35,6 +35,8 @@ pub enum Culprit {
     /// The connection that carries the log to a replica is slow, although new connections between the two
     /// machines are fast. The fault may be on either side.
     Connection,
+    /// This replica's acknowledgements are late, but no evidence shows which of the two machines is at fault.
+    PathToReplica(NodeId),
     /// This replica, or the network link to it, delays the writes.
     Replica(NodeId),
 }
@@ -60,6 +62,9 @@ impl Culprit {
             }
             Self::Connection => {
                 "check both machines, and the network between them, for a firewall or a traffic shaper that limits single connections"
+            }
+            Self::PathToReplica(_) => {
+                "check the network of both machines for packet loss, a low bandwidth and traffic limits, and then the replica's processor and disk"
             }
             Self::Replica(_) => "check that replica's processor, disk and network",
         }

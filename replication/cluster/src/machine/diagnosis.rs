@@ -382,7 +382,7 @@ impl Cluster {
     /// most of the time. An unhealthy replica in the in-sync set also reports a reason, because a master of
     /// version 1.0 reports none.
     pub fn slow_writes(&self, now_ms: u64) -> Option<SlowWrites> {
-        let (_, own) = self.registry.shard_of(self.me)?;
+        let (shard, own) = self.registry.shard_of(self.me)?;
         let is_awaited = own.write_ack == WriteAck::InSync && own.in_sync.contains(&self.me);
         if !self.registry.serves_slots(own.master) || own.master != self.me && !is_awaited {
             return None;
@@ -394,12 +394,23 @@ impl Cluster {
             delays.replicas.iter().map(|delay| delay.waited_with_backlog_ms).max().unwrap_or(0);
         let congested_ms = link_load.congested_ms(now_ms);
         let is_link_full = echoes.are_crowded_out(now_ms) && delays.all_waited_ms() > FREQUENT_MS;
+        let is_slowest_to_blame = || match self.blame(now_ms, shard, own, slowest) {
+            Blame::Unproven => false,
+            // This verdict needs no fast path to a third machine, so it says nothing about a replica that is
+            // slow but makes progress.
+            Blame::Proven => {
+                delays.replicas.iter().any(|delay| delay.node == slowest && delay.stalled_ms > FREQUENT_MS)
+            }
+            Blame::Chronic | Blame::DiskLost => true,
+        };
         let culprit = if let Some(culprit) = self.own_fault(now_ms) {
             culprit
         } else if congested_ms > MOSTLY_MS || is_link_full && replica_ms > MOSTLY_MS {
             Culprit::FullLink
         } else if replica_ms > MOSTLY_MS && self.do_new_connections_work(now_ms) {
             Culprit::Connection
+        } else if replica_ms > MOSTLY_MS && !is_slowest_to_blame() {
+            Culprit::PathToReplica(slowest)
         } else if replica_ms > MOSTLY_MS {
             Culprit::Replica(slowest)
         } else if with_backlog_ms > MOSTLY_MS {

@@ -133,6 +133,8 @@ fn a_slow_replica_is_blamed_only_if_the_path_to_a_third_machine_is_clearly_faste
         delay_replicas(&mut w, 0, 12_000);
         let blamed_after = w.run_until(20_000, |w| blame_of_replica_4(w) == Blame::Chronic);
         assert_eq!(blamed_after.is_some(), is_blamed, "{fetch_ms} ms");
+        let named = if is_blamed { Culprit::Replica } else { Culprit::PathToReplica };
+        assert_eq!(w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit), Some(named(node_id(4))));
     }
 }
 

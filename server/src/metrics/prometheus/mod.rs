@@ -365,7 +365,7 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
         "holdfast_slow_writes_ratio",
         "Share of the last 20 s in which writes waited for this cause; 0 unless writes count as slow",
     );
-    // The label for `Culprit::Replica` is the same for every replica, so any node id will do here.
+    // The label of a cause that names a replica is the same for every replica, so any node id will do here.
     let culprits = [
         Culprit::OwnProcess,
         Culprit::OwnDisk,
@@ -374,6 +374,7 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
         Culprit::FullLink,
         Culprit::Backlog,
         Culprit::Connection,
+        Culprit::PathToReplica(view.routes.me),
         Culprit::Replica(view.routes.me),
     ];
     for cause in culprits.map(culprit_name) {
