@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 #[cfg(feature = "simulation")]
 use super::simulation;
@@ -106,8 +106,16 @@ fn read_monotonic_ns() -> u64 {
     if let Some(world) = simulation::world() {
         return world.monotonic_us() * 1000;
     }
-    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-    START.elapsed().as_nanos() as u64
+    static START_NS: LazyLock<u64> = LazyLock::new(kernel_monotonic_ns);
+    let start_ns = *START_NS;
+    kernel_monotonic_ns() - start_ns
+}
+
+/// The clock of `std::time::Instant`. Every request reads it, and `Instant::elapsed` would add about 60
+/// instructions for checked arithmetic.
+fn kernel_monotonic_ns() -> u64 {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
 /// Processor time that the calling thread has used, in microseconds. Always 0 in a simulated world.
