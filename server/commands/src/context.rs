@@ -115,8 +115,8 @@ fn typed<'v, T>(
     value: Option<ValueRef<'v>>,
     pick: impl FnOnce(ValueRef<'v>) -> Option<T>,
 ) -> CommandResult<Option<T>> {
-    match value {
-        None => Ok(None),
-        Some(value) => pick(value).map(Some).ok_or(CommandError::WrongType),
-    }
+    let Some(value) = value else { return Ok(None) };
+    // `ok_or` would build the error and drop it again, on every read of a key.
+    let Some(picked) = pick(value) else { return Err(CommandError::WrongType) };
+    Ok(Some(picked))
 }
