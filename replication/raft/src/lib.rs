@@ -29,6 +29,8 @@ mod raft_state;
 mod elections;
 /// Keeps the registry current on nodes outside the group.
 pub mod registry_sync;
+/// The records of the group's log as sentences.
+pub mod descriptions;
 /// For a stopped node: reads its log, and begins a new group from it.
 pub mod offline;
 /// The registry as Raft's state machine.

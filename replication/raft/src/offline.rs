@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
-use holdfast_cluster::{Change, Registry};
+use holdfast_cluster::Registry;
 use holdfast_ids::{BootId, ClusterId, NodeId};
 use holdfast_net::platform;
 use holdfast_net::wire::body;
@@ -111,48 +111,6 @@ impl OfflineGroup {
 /// Why it cannot.
 pub fn check_readable(record: &[u8]) -> Result<(), body::BodyError> {
     body::decode::<Record>(record).map(drop)
-}
-
-/// The body of a record of the group's log as one line, without the hashes of passwords.
-pub fn describe(record: &[u8]) -> String {
-    let index = |entry: Option<LogId<u64>>| entry.map_or(0, |entry| entry.index);
-    match body::decode::<Record>(record) {
-        Err(error) => format!("metadata that cannot be read: {error}"),
-        Ok(Record::Begin(Group { cluster, founder })) => {
-            format!("this node {} cluster {cluster}", if founder { "founds" } else { "joins" })
-        }
-        Ok(Record::Vote(vote)) => format!("a vote in term {}", vote.leader_id().term),
-        Ok(Record::Entry(entry)) => {
-            let what = match &entry.payload {
-                EntryPayload::Blank => "a leader begins".to_owned(),
-                EntryPayload::Normal(change) => describe_change(&change.0),
-                EntryPayload::Membership(members) => {
-                    let voters = members.voter_ids().filter_map(|id| Some(members.get_node(&id)?.node()));
-                    format!("the voters are {:?}", Vec::from_iter(voters))
-                }
-            };
-            format!("entry {} of term {}: {what}", entry.log_id.index, entry.log_id.leader_id.term)
-        }
-        Ok(Record::Truncate(first)) => format!("the entries from {first} on are discarded"),
-        Ok(Record::Purge(last)) => format!("the entries up to {} are in the snapshot", last.index),
-        Ok(Record::Snapshot(it)) => {
-            format!("a snapshot of the registry at entry {}", index(it.meta.last_log_id))
-        }
-        Ok(Record::Committed(committed) | Record::State { committed, .. }) => {
-            format!("the entries up to {} are committed", index(committed))
-        }
-        Ok(Record::Synced(_)) => "a copy of the registry, received from another member".to_owned(),
-    }
-}
-
-fn describe_change(change: &Change) -> String {
-    match change {
-        Change::Stamped { change, .. } => describe_change(change),
-        Change::SetUsers(change) => format!("SetUsers {:?}", change.users.keys()),
-        Change::InheritPasswords(_) => "InheritPasswords".to_owned(),
-        Change::ReportLogins { node, logins } => format!("ReportLogins of {node} for {:?}", logins.keys()),
-        change => format!("{change:?}"),
-    }
 }
 
 fn read_known(store: &LogStore) -> Result<KnownMetadata, GroupError> {

@@ -68,7 +68,8 @@ fn wal_verify_fails_for_each_file_that_a_start_would_miss() {
     assert_has(&verify(keep_newest).unwrap_err(), &["beginning of the log is missing"]);
 
     let metadata = tool(&format!("wal dump {}/metadata", node.directory().display())).unwrap();
-    assert_has(&metadata, &["founds cluster", "AssignSlots", "SetUsers [\"shop\"]"]);
+    assert_has(&metadata, &["founds cluster", "AssignSlots", "SetUsers: set user shop"]);
+    assert!(!metadata.contains(['{', '[']), "a record is shown as a Rust value: {metadata}");
     assert!(!metadata.contains('#'), "the hash of a password is shown");
 }
 

@@ -123,7 +123,7 @@ fn print_record(
     }
     let time = utc(header.wall_clock_ms);
     let metadata =
-        (header.kind == RecordKind::Metadata).then(|| holdfast_raft::offline::describe(record.body));
+        (header.kind == RecordKind::Metadata).then(|| holdfast_raft::descriptions::describe(record.body));
     if filter.json {
         let mut line = serde_json::json!({
             "lsn": record.lsn.0,
