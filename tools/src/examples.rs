@@ -43,7 +43,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("feed", &["feed --since -10m --resume feed.position"]),
     ("wal", &["wal diff --since -1h", "wal verify /var/lib/holdfast/7000"]),
     ("wal diff", &["wal diff --since -1h --node 10.0.0.1:7000"]),
-    ("wal history", &["wal history cart:42 --node 10.0.0.1:7000"]),
+    ("wal history", &["wal history cart:42 --node 10.0.0.1:7000", "wal history cart:42 /var/lib/holdfast"]),
     ("wal ls", &["wal ls /var/lib/holdfast/7000", "wal ls s3://bucket/holdfast"]),
     ("wal dump", &["wal dump /var/lib/holdfast/7000 --key cart:42 --since -10m"]),
     ("wal verify", &["wal verify /var/lib/holdfast/7000"]),

@@ -10,6 +10,7 @@ pub mod remedies;
 mod claims;
 mod obstacles;
 mod recovery;
+mod investigation;
 mod settings;
 mod rolling_update;
 mod run_time;

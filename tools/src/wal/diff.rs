@@ -14,11 +14,13 @@ use holdfast_protocol::glob;
 use holdfast_server::platform::time::utc;
 use holdfast_storage::log::RecordView;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::slots::writers::{Changes, WriterNumber};
+use holdfast_storage::slots::writers::Changes;
 
+use super::changes_of_shards::ChangesOfShards;
 use super::history::who;
 use super::removals::{ROWS_MAX, ROWS_SHOWN, Remedy, Removals, Who, print_deleted_users};
-use super::sources::{Logs, Span};
+use super::sources::{Input, Logs, Reading, Span};
+use super::story::{DISCARDED, Fate};
 use crate::accident::{Place, writer_word};
 use crate::print::{Colour, Painter, counted, grouped, quoted, shell_word, table};
 
@@ -39,6 +41,8 @@ pub(super) struct DiffArguments {
     limit: usize,
     #[command(flatten)]
     span: Span,
+    #[command(flatten)]
+    reading: Reading,
 }
 
 #[derive(Default)]
@@ -72,25 +76,44 @@ const DELETED: &str = "deleted";
 
 pub(super) fn diff(arguments: &DiffArguments, out: &mut dyn Write) -> Result<()> {
     let span = &arguments.span;
-    let mut diff = Diff::default();
-    let logs = span.open()?;
-    let lacking = logs.read(Lsn::ZERO, span.since, span.until, true, &mut |timeline, record, reader| {
-        let changes = reader.read(record)?;
-        if span.has(record) && !WriterNumber::of(&record.header).is_migration() {
-            diff.add(timeline, record, &changes, arguments.pattern.as_deref());
+    let query = span.query()?;
+    let (mut diff, mut discarded) = (Diff::default(), Diff::default());
+    let mut shards = ChangesOfShards::default();
+    let logs = arguments.reading.open()?;
+    let lacking = logs.read(&query, &mut |entry| {
+        if query.is_in_time(entry) {
+            shards.add(entry);
+            // Discarded changes are counted apart, because they have changed nothing and cannot be undone.
+            let diff = if entry.fate == Fate::Kept { &mut diff } else { &mut discarded };
+            if !entry.is_migration() {
+                diff.add(entry.timeline, &entry.record, &entry.changes, arguments.pattern.as_deref());
+            }
         }
         Ok(())
     })?;
     let remedy = match &logs {
-        Logs::Archive(catalog, is_running) => Remedy(Some(options_for(span, catalog, *is_running))),
-        Logs::Directories(..) => Remedy(None),
+        Logs::Archive { catalog, is_running } => {
+            Remedy(Some(options_for(&arguments.reading.input, catalog, *is_running)?))
+        }
+        Logs::Directories(_) => Remedy(None),
     };
-    diff.removals.print(&remedy, out)?;
+    diff.removals.print(&remedy, Fate::Kept, out)?;
+    shards.print(arguments.limit.max(ROWS_SHOWN), out)?;
     diff.print_writers(&remedy, arguments.pattern.as_deref(), out)?;
-    if let Logs::Archive(catalog, _) = &logs {
-        print_deleted_users(catalog, span.since..span.until.unwrap_or(u64::MAX), &remedy, out)?;
+    if let Logs::Archive { catalog, .. } = &logs {
+        print_deleted_users(catalog, query.times.clone(), &remedy, out)?;
     }
-    diff.print_keys(arguments.limit, out)?;
+    diff.print_keys(arguments.limit, Fate::Kept, out)?;
+    discarded.removals.print(&Remedy(None), Fate::Discarded, out)?;
+    if !discarded.keys.is_empty() {
+        let more = if discarded.uncounted > 0 { "more than " } else { "" };
+        let keys = counted(discarded.keys.len() as u64, "key");
+        writeln!(
+            out,
+            "A failover has discarded changes of {more}{keys}. A change marked {DISCARDED} has no effect."
+        )?;
+        discarded.print_keys(arguments.limit, Fate::Discarded, out)?;
+    }
     let more = if diff.uncounted > 0 { "more than " } else { "" };
     writeln!(
         out,
@@ -103,17 +126,17 @@ pub(super) fn diff(arguments: &DiffArguments, out: &mut dyn Write) -> Result<()>
 
 /// Returns the command-line options that make another command use the same archive and cluster. The node that
 /// was asked is included as that command's target only if the node belongs to that cluster.
-fn options_for(span: &Span, catalog: &Catalog, is_running: bool) -> String {
-    let options = &span.options;
+fn options_for(input: &Input, catalog: &Catalog, is_running: bool) -> Result<String> {
+    let options = &input.options;
     let mut args = Vec::new();
-    if let Some(url) = span.url() {
+    if let Some(url) = input.url()? {
         args.extend([("archive", url), ("cluster", catalog.cluster.to_string()[..8].to_owned())]);
     }
     args.extend(options.keys.archive_key_file.clone().map(|file| ("archive-key-file", file)));
     args.extend(options.without.iter().map(|shard| ("without", shard.clone())));
     let node = if is_running { options.node.address() } else { "HOST:PORT".into() };
     let args: String = args.iter().map(|(name, value)| format!(" --{name} {}", shell_word(value))).collect();
-    format!("{args}{} --into {}", options.login().options(""), shell_word(&node))
+    Ok(format!("{args}{} --into {}", options.login().options(""), shell_word(&node)))
 }
 
 fn print_table(out: &mut dyn Write, head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Result<()> {
@@ -222,13 +245,13 @@ impl Diff {
         Ok(())
     }
 
-    fn print_keys(&self, limit: usize, out: &mut dyn Write) -> Result<()> {
+    fn print_keys(&self, limit: usize, fate: Fate, out: &mut dyn Write) -> Result<()> {
         let mut keys: Vec<_> = self.keys.iter().collect();
         keys.sort_unstable_by_key(|(name, of)| (of.kind != DELETED, std::cmp::Reverse(of.at_ms), *name));
         let row = |(name, of): (&Vec<u8>, &OfKey)| {
             let place = if name[0] == 0 { String::new() } else { format!(" in database {}", name[0]) };
             let key = quoted(&name[1..name.len().min(200)]) + &place;
-            vec![key, grouped(of.changes), utc(of.at_ms), of.kind.to_owned(), who(of.writer.as_deref())]
+            vec![key, grouped(of.changes), utc(of.at_ms), fate.mark() + of.kind, who(of.writer.as_deref())]
         };
         print_table(out, &["key", "changes", "last", "what", "by"], keys.into_iter().take(limit).map(row))
     }

@@ -5,25 +5,18 @@
 use std::cmp::Reverse;
 use std::path::Path;
 
-use holdfast_ids::{Epoch, Lsn};
+use holdfast_ids::{Epoch, LogPoint, Lsn};
 use holdfast_storage::log::recovery::read_all;
-use holdfast_storage::log::{EpochHistory, QUARANTINE, RecordView, VisitError, reader};
+use holdfast_storage::log::{EpochHistory, RecordView, VisitError, reader};
 
 /// The epochs of several logs of one shard. The log with the newest epoch comes first.
 #[derive(Default)]
 pub(super) struct ShardEpochs(Vec<EpochHistory>);
 
 impl ShardEpochs {
-    /// Reads the epochs of these logs. Quarantined logs are left out, because the shard has discarded their
-    /// ends, so they do not show which records the shard has kept.
-    pub fn read(directories: &[&Path]) -> Self {
-        if directories.len() < 2 {
-            return Self::default();
-        }
-        Self::of(directories.iter().filter(|it| !is_quarantined(it)).map(|it| epochs_of(it)).collect())
-    }
-
-    fn of(mut histories: Vec<EpochHistory>) -> Self {
+    /// Takes the epochs of the members' logs. Quarantined logs must be left out, because the shard has
+    /// discarded their ends, so they do not show which records the shard has kept.
+    pub fn of(mut histories: Vec<EpochHistory>) -> Self {
         histories.sort_by_key(|history| Reverse(history.last().copied()));
         Self(histories)
     }
@@ -42,17 +35,31 @@ impl ShardEpochs {
         }
         false
     }
-}
 
-/// Whether `directory` holds records that a node has moved out of its log. Only the folder right above it
-/// counts, because an operator may keep a whole data directory below a folder of the same name.
-fn is_quarantined(directory: &Path) -> bool {
-    directory.parent().is_some_and(|parent| parent.ends_with(QUARANTINE))
+    /// As [`Self::is_discarded`], for a record of a log that may be a tail which its node has truncated at
+    /// the LSN `cut`. The records beyond `cut` are discarded if no member knows their epoch, as after a fork.
+    /// Otherwise the epochs decide, because a node that lost its tail in a power cut receives it again.
+    pub fn is_discarded_in(&self, cut: Option<Lsn>, epoch: Epoch, lsn: Lsn) -> bool {
+        let is_known = || self.0.iter().flatten().any(|(own, _)| *own == epoch);
+        self.is_discarded(epoch, lsn) || cut.is_some_and(|cut| lsn >= cut && !is_known())
+    }
+
+    /// The first position from which the shard has discarded the records of a log with the epochs `own`. The
+    /// log may end before that position.
+    pub fn first_discarded(&self, own: &EpochHistory, cut: Option<Lsn>) -> Option<LogPoint> {
+        // Two logs can diverge only where an epoch of one of them begins.
+        let starts = self.0.iter().flatten().chain(own).map(|(_, start)| *start).chain(cut);
+        let points = starts.filter_map(|lsn| {
+            let (epoch, _) = own.iter().rfind(|(_, start)| *start <= lsn)?;
+            Some(LogPoint { epoch: *epoch, lsn })
+        });
+        points.filter(|point| self.is_discarded_in(cut, point.epoch, point.lsn)).min()
+    }
 }
 
 /// Reads the epochs of one log. Only the newest segment is read, because its header lists the earlier epochs.
 /// Errors are ignored here, because the caller reads the whole log next, and then reports and explains them.
-fn epochs_of(directory: &Path) -> EpochHistory {
+pub(super) fn epochs_of(directory: &Path) -> EpochHistory {
     let Ok(mut found) = reader::open_segments(directory) else { return Vec::new() };
     let first_lsn = found.segments.first().map(|first| first.header.first_lsn).unwrap_or_default();
     found.segments.drain(..found.segments.len().saturating_sub(1));
@@ -100,8 +107,14 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_not_quarantined_because_its_data_directory_was_put_aside() {
-        let paths = ["db/wal/quarantine/00000000000000000050", "quarantine/db/wal"];
-        assert_eq!(paths.map(|path| is_quarantined(Path::new(path))), [true, false]);
+    fn a_truncated_tail_is_discarded_unless_the_shard_still_has_its_records() {
+        let shard = epochs(&[&[(1, 0), (2, 50)]]);
+        let first = |own: &[(u64, u64)], cut| {
+            let own = own.iter().map(|&(epoch, lsn)| (Epoch(epoch), Lsn(lsn))).collect();
+            shard.first_discarded(&own, Some(Lsn(cut))).map(|point| (point.epoch.0, point.lsn.0))
+        };
+        assert_eq!(first(&[(1, 0)], 50), Some((1, 50)));
+        assert_eq!(first(&[(1, 0), (2, 50)], 70), None, "the node has received its torn tail again");
+        assert_eq!(first(&[(1, 0), (2, 50), (7, 60)], 60), Some((7, 60)), "the other side of a fork");
     }
 }

@@ -4,14 +4,15 @@ use std::io::Write;
 use std::path::Path;
 
 use anyhow::Result;
-use holdfast_ids::Lsn;
 use holdfast_storage::log::{RecordView, VisitError};
 
+use super::folders::entries;
+use super::read_log::{self, Pass};
 use crate::print::{Colour, Painter, human_bytes, table};
 
 pub(super) fn ls(directory: &Path, past_damage: bool, out: &mut dyn Write) -> Result<()> {
     let mut only_read = |_: &RecordView<'_>| -> Result<(), VisitError> { Ok(()) };
-    let found = super::read_log::read(directory, Lsn::ZERO, past_damage, &mut only_read)?;
+    let found = read_log::read(directory, Pass { past_damage, ..Pass::default() }, &mut only_read)?;
     let plain = |text: String| (text, Colour::Plain);
     let rows: Vec<_> = found
         .segments
@@ -39,6 +40,9 @@ pub(super) fn ls(directory: &Path, past_damage: bool, out: &mut dyn Write) -> Re
         .collect();
     let head = ["segment", "first lsn", "end lsn", "size", "records", "epoch", "state", "durable watermark"];
     write!(out, "{}", table(Painter::for_stdout(), &head, &rows))?;
+    if let Some(first) = found.segments.first() {
+        writeln!(out, "the log belongs to shard {}", first.header.shard)?;
+    }
     for (epoch, start) in &found.history {
         let identity = epoch.identity().map(|identity| format!(", with identity {identity:08x}"));
         writeln!(out, "epoch {epoch} begins at LSN {start}{}", identity.unwrap_or_default())?;
@@ -52,8 +56,8 @@ pub(super) fn ls(directory: &Path, past_damage: bool, out: &mut dyn Write) -> Re
         )?;
     }
     let quarantined = directory.join(holdfast_storage::log::QUARANTINE);
-    for entry in std::fs::read_dir(quarantined).into_iter().flatten().flatten() {
-        writeln!(out, "quarantined: {}", entry.path().display())?;
+    for path in entries(&quarantined)? {
+        writeln!(out, "quarantined: {}", path.display())?;
     }
     Ok(())
 }

@@ -1,35 +1,49 @@
-//! Finds the log in a node's directory and reads it, past damage if the user wants that.
+//! Reads one log, past damage if the user wants that.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::Result;
 use holdfast_ids::Lsn;
 use holdfast_storage::log::reader::{self, LostPart};
-use holdfast_storage::log::recovery::FoundLog;
-use holdfast_storage::log::{OpenError, RecordVisitor};
+use holdfast_storage::log::recovery::{FoundLog, read_all};
+use holdfast_storage::log::{OpenError, RecordView, VisitError};
 
 use super::explain::explain;
+use crate::progress::WalkProgress;
 
-/// Reads the log. Damage is an error, unless `past_damage` is set: then it is reported on standard error and
-/// skipped.
+/// How a log is read.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Pass {
+    /// Records below this LSN are not visited.
+    pub from: Lsn,
+    /// Segments that end at or below this LSN need not be read.
+    pub needed_from: Lsn,
+    /// Damage is reported on standard error and skipped. Otherwise damage is an error.
+    pub past_damage: bool,
+    pub shows_bar: bool,
+}
+
+/// Opens the segments of a log without reading their records.
+pub(super) fn open(directory: &Path) -> Result<FoundLog> {
+    reader::open_segments(directory).map_err(|error| explain(directory, error))
+}
+
+/// Reads the log.
 pub(super) fn read(
     directory: &Path,
-    from: Lsn,
-    past_damage: bool,
-    visitor: &mut dyn RecordVisitor,
+    pass: Pass,
+    visit: &mut dyn FnMut(&RecordView<'_>) -> Result<(), VisitError>,
 ) -> Result<FoundLog> {
-    if !past_damage {
-        let read = reader::read(directory, from, visitor);
-        let is_damage = matches!(
-            read,
-            Err(OpenError::Corrupt { .. } | OpenError::Missing { .. } | OpenError::MissingNewest { .. })
-        );
-        let read = read.map_err(|error| explain(directory, error));
-        return if is_damage {
-            read.context("the log is damaged; --past-damage reads what comes after the damage")
-        } else {
-            read
-        };
+    let mut found = open(directory)?;
+    let begun = found.segments.partition_point(|segment| segment.header.first_lsn <= pass.needed_from);
+    found.segments.drain(..begun.saturating_sub(1));
+    let mut progress = pass.shows_bar.then(|| WalkProgress::through(&found));
+    let mut visitor = |record: &RecordView<'_>| {
+        progress.iter_mut().for_each(|progress| progress.reached(record.lsn));
+        visit(record)
+    };
+    if !pass.past_damage {
+        return read_all(found, pass.from, &mut visitor).map_err(|error| with_advice(directory, error));
     }
     let mut lost = |lost: LostPart| {
         let LostPart { path, offset, from_lsn, to_lsn, what } = lost;
@@ -39,22 +53,19 @@ pub(super) fn read(
             path.display()
         );
     };
-    Ok(reader::read_past_damage(directory, from, visitor, &mut lost)?)
+    Ok(reader::read_past_damage(directory, pass.from, &mut visitor, &mut lost)?)
 }
 
-/// The folder with the segments: the directory itself, or its `wal/`.
-pub(super) fn log_directory(dir: &Path) -> Result<PathBuf> {
-    let has_segments = |path: &Path| {
-        let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
-        entries.into_iter().any(|entry| entry.path().extension().is_some_and(|extension| extension == "wal"))
-    };
-    for candidate in [dir.to_owned(), dir.join("wal")] {
-        if has_segments(&candidate) {
-            return Ok(candidate);
-        }
+/// Explains an error of the log in `directory`, and says how to read past damage.
+pub(super) fn with_advice(directory: &Path, error: OpenError) -> anyhow::Error {
+    let is_damage = matches!(
+        error,
+        OpenError::Corrupt { .. } | OpenError::Missing { .. } | OpenError::MissingNewest { .. }
+    );
+    let error = explain(directory, error);
+    if is_damage {
+        error.context("the log is damaged; --past-damage reads what comes after the damage")
+    } else {
+        error
     }
-    bail!(
-        "{} holds no log: neither the directory nor its wal/ contains a file that ends in .wal",
-        dir.display()
-    )
 }

@@ -19,6 +19,7 @@ use holdfast_storage::slots::writers::{Changes, Writer};
 use holdfast_storage::standby::steps::is_replacement;
 
 use super::history::who;
+use super::story::Fate;
 use crate::accident::{Kind, Place};
 use crate::archives::short;
 use crate::print::{counted, quoted, shell_word};
@@ -113,7 +114,7 @@ impl Removals {
     }
 
     /// Prints one line for each command, merging its parts from all shards. The newest comes first.
-    pub(super) fn print(&mut self, remedy: &Remedy, out: &mut dyn Write) -> Result<()> {
+    pub(super) fn print(&mut self, remedy: &Remedy, fate: Fate, out: &mut dyn Write) -> Result<()> {
         self.all.sort_by_key(|(_, removal)| removal.at_ms);
         let mut commands = Vec::<(Command, Vec<&Removal>)>::new();
         let mut last = BTreeMap::new();
@@ -152,8 +153,9 @@ impl Removals {
             };
             writeln!(
                 out,
-                "{}  {what} by {}, in {}: {}",
+                "{}  {}{what} by {}, in {}: {}",
                 utc(parts[0].at_ms),
+                fate.mark(),
                 who(parts[0].writer.as_deref()),
                 counted(parts.len() as u64, "shard"),
                 each(|part| short(part.timeline.shard))

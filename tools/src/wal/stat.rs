@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use anyhow::Result;
-use holdfast_ids::Lsn;
 use holdfast_server::platform::time::utc;
-use holdfast_storage::log::{RecordKind, RecordView};
+use holdfast_storage::log::RecordKind;
 use holdfast_storage::mutation::Fragment;
-use holdfast_storage::slots::writers::ChangeReader;
 
+use super::dump::kind_name;
+use super::query::Query;
 use super::sources::Logs;
+use super::story::{Entry, Fate};
 use crate::print::human_bytes;
 
 #[derive(Clone, Copy, Default)]
@@ -35,24 +36,29 @@ pub(super) fn stat(logs: &Logs, out: &mut dyn Write) -> Result<()> {
     let mut kinds: BTreeMap<String, Sum> = BTreeMap::new();
     let mut slots: BTreeMap<String, Sum> = BTreeMap::new();
     let mut times: BTreeMap<u64, Sum> = BTreeMap::new();
-    let mut count = |_, record: &RecordView<'_>, reader: &mut ChangeReader| {
+    let mut count = |entry: &Entry<'_>| {
+        let record = &entry.record;
         let bytes = record.bytes.len();
+        if entry.fate == Fate::Discarded {
+            kinds.entry("discarded by a failover".to_owned()).or_default().add(bytes);
+            return Ok(());
+        }
         times.entry(record.header.wall_clock_ms / BUCKET_MS).or_default().add(bytes);
         if record.header.kind == RecordKind::Mutations {
             slots.entry(format!("slot {}", record.header.slot)).or_default().add(bytes);
             let mut names: Vec<_> =
-                reader.read(record)?.mutations.iter().map(|(_, mutation)| mutation.name()).collect();
+                entry.changes.mutations.iter().map(|(_, mutation)| mutation.name()).collect();
             if Fragment::of(record.body).is_some() {
                 names = vec!["Fragment"];
             }
             let share = bytes / names.len().max(1);
             names.into_iter().for_each(|name| kinds.entry(name.to_owned()).or_default().add(share));
         } else {
-            kinds.entry(format!("{:?}", record.header.kind)).or_default().add(bytes);
+            kinds.entry(kind_name(record.header.kind).to_owned()).or_default().add(bytes);
         }
         Ok(())
     };
-    logs.warn_if_joined(&logs.read(Lsn::ZERO, 0, None, true, &mut count)?);
+    logs.read(&Query::ALL, &mut count)?.iter().for_each(|note| eprintln!("note: {note}"));
     chart(out, "by change", kinds.into_iter().collect())?;
     let mut slots: Vec<(String, Sum)> = slots.into_iter().collect();
     slots.sort_by_key(|(_, sum)| std::cmp::Reverse(sum.bytes));

@@ -18,7 +18,7 @@ use holdfast_storage::node_state::SlotSnapshotRows;
 use holdfast_storage::slots::writers::ChangeReader;
 
 use super::explain::explain;
-use super::read_log::log_directory;
+use super::folders::logs_at;
 use crate::archives::{Archive, check_restorable};
 use crate::print::counted;
 use crate::progress::WalkProgress;
@@ -67,7 +67,8 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
         "the beginning of the log is missing: to start, the node needs the log from LSN {covered} on"
     );
     if identity.in_group {
-        let read = log_directory(&data.metadata()).and_then(|log| verify_log(&log, &mut std::io::sink()));
+        let read =
+            logs_at(&data.metadata()).and_then(|logs| verify_log(&logs[0].segments, &mut std::io::sink()));
         read.context("the keys are intact, but the node cannot start as a member without its metadata")?;
     } else {
         password_file::load(root).map_err(anyhow::Error::msg)?;

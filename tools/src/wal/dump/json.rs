@@ -19,20 +19,27 @@ pub(crate) fn of(mutation: &Mutation<'_>) -> Value {
     Value::Object(object)
 }
 
+pub(super) fn of_bytes(bytes: &[u8]) -> Value {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => text.into(),
+        Err(_) => json!({ "hex": bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() }),
+    }
+}
+
+/// JSON has no infinite numbers, so an infinite score becomes a string.
+pub(super) fn of_score(score: f64) -> Value {
+    if score.is_finite() { score.into() } else { score.to_string().into() }
+}
+
 fn of_value(value: FieldValue<'_>) -> Value {
     match value {
-        FieldValue::Bytes(bytes) => match std::str::from_utf8(bytes) {
-            Ok(text) => text.into(),
-            Err(_) => json!({ "hex": bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() }),
-        },
+        FieldValue::Bytes(bytes) => of_bytes(bytes),
         // Every number of a record fits one of these types.
         FieldValue::Number(number) => match u64::try_from(number) {
             Ok(number) => number.into(),
             Err(_) => i64::try_from(number).unwrap_or(i64::MIN).into(),
         },
-        // JSON has no infinite numbers.
-        FieldValue::Score(score) if score.is_finite() => score.into(),
-        FieldValue::Score(score) => score.to_string().into(),
+        FieldValue::Score(score) => of_score(score),
         FieldValue::Text(text) => text.into(),
         FieldValue::List(values) => values.into_iter().map(of_value).collect(),
         FieldValue::Unknown => Value::Null,

@@ -2,184 +2,227 @@
 
 /// A mutation as a JSON object.
 pub(crate) mod json;
+/// The contents of an encoded value.
+mod values;
 
 use std::io::Write;
-use std::path::Path;
 
 use anyhow::Result;
 use clap::Args;
-use holdfast_archive::names::TimelineId;
-use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId};
+use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_server::platform::time::{self, utc};
-use holdfast_storage::log::{MORE_FOLLOWS, QUARANTINE, RecordKind, RecordView};
+use holdfast_storage::log::{MORE_FOLLOWS, RecordKind};
 use holdfast_storage::mutation::{Bin, DeleteReason, Expiry, Fragment, Mutation};
-use holdfast_storage::mutations_of;
-use holdfast_storage::slots::writers::{ChangeReader, Changes};
 use holdfast_storage::types::stream::{Counters, StreamId};
+use serde_json::json;
 
+use super::folders::truncation_lsn;
+use super::query::{Query, touches};
 use super::sources::Logs;
+use super::story::{Before, Entry, EpochsOfSlot, Fate, SlotMove, Step, other_shard};
 use crate::archives::short;
 use crate::print::quoted;
 
 /// Which records are printed, and how.
-#[derive(Args, Default)]
+#[derive(Args)]
 pub(super) struct Filter {
     /// Only records of this slot
     #[arg(long)]
-    pub(super) slot: Option<u16>,
+    slot: Option<u16>,
     /// Only records that touch this key
-    #[arg(long)]
-    pub(super) key: Option<String>,
+    #[arg(long = "key", id = "KEY")]
+    key: Option<String>,
     /// Start at this LSN. By default, a quarantined log is printed from the LSN at which it was truncated
     #[arg(long)]
-    pub(super) from: Option<u64>,
+    from: Option<u64>,
     /// Only records before this LSN
     #[arg(long)]
-    pub(super) to: Option<u64>,
+    to: Option<u64>,
     /// From this time on: 2026-11-23, 2026-11-23T22:00:00 (UTC), milliseconds since 1970, or -10m for ten
     /// minutes ago
     #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "TIME")]
-    pub(super) since: Option<u64>,
+    since: Option<u64>,
     /// Before this time, written in the same way
     #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "TIME")]
-    pub(super) until: Option<u64>,
+    until: Option<u64>,
     /// Print one JSON object per line. `mutations` has the name of each change and its fields, always in
     /// full: times in milliseconds since 1970, bytes as text, and bytes that are no UTF-8 as {"hex": "00ff"}
     #[arg(long)]
-    pub(super) json: bool,
-    /// Print long values in full; --json always does
+    json: bool,
+    /// Print long values in full, and the notes with which a slot move keeps track of itself; --json always
+    /// does
     #[arg(long)]
-    pub(super) full: bool,
+    full: bool,
 }
 
 /// Bytes of a value printed without `--full`.
 const SHOWN_BYTES: usize = 128;
 
 pub(super) fn dump(logs: &Logs, filter: &Filter, out: &mut dyn Write) -> Result<()> {
-    let truncated = match logs {
-        Logs::Directories(directories, _) => {
-            directories.first().and_then(|directory| truncation_lsn(directory))
+    let (truncated, names_shards) = match logs {
+        Logs::Directories(directories) => {
+            let cuts = directories.logs.iter().map(|log| truncation_lsn(&log.segments));
+            (cuts.min().flatten(), directories.has_several_shards()?)
         }
-        Logs::Archive(..) => None,
+        Logs::Archive { .. } => (None, true),
     };
-    let mut print = |timeline: TimelineId, record: &RecordView<'_>, reader: &mut ChangeReader| {
-        // Show the shard only for an archive, because a node's directory contains only one shard.
-        print_record(
-            matches!(logs, Logs::Archive(..)).then_some(timeline.shard),
-            record,
-            reader.read(record)?,
-            filter,
-            out,
-        )
-    };
-    let from = Lsn(filter.from.or(truncated).unwrap_or(0));
-    logs.warn_if_joined(&logs.read(from, filter.since.unwrap_or(0), filter.until, false, &mut print)?);
+    let from = filter.from.map(Lsn);
+    let times = filter.since.unwrap_or(0)..filter.until.unwrap_or(u64::MAX);
+    // The records before the tail of a quarantined log are read but not printed, because they name writers.
+    let query = Query { from: from.unwrap_or_default(), times, key: None, shows_bar: false };
+    let lsns = from.or(truncated).unwrap_or_default()..Lsn(filter.to.unwrap_or(u64::MAX));
+    let slot_of_key = filter.key.as_ref().map(|key| SlotId::from_key(key.as_bytes()));
+    let mut epochs = filter.slot.and_then(SlotId::new).or(slot_of_key).map(EpochsOfSlot::new);
+    let notes = logs.read(&query, &mut |entry| {
+        let is_shown = query.is_in_time(entry) && lsns.contains(&entry.record.lsn);
+        let line = || if filter.json { as_json(entry, filter) } else { as_text(entry, names_shards, filter) };
+        if let Some(epochs) = &mut epochs {
+            let new_epoch = entry.new_epoch.filter(|epoch| is_shown && epoch.before != Before::Nothing);
+            epochs
+                .take(entry, new_epoch.map(|_| line()))
+                .iter()
+                .try_for_each(|line| writeln!(out, "{line}"))?;
+        }
+        if is_shown && filter.matches(entry, slot_of_key) {
+            writeln!(out, "{}", line())?;
+        }
+        Ok(())
+    })?;
+    epochs.into_iter().flat_map(EpochsOfSlot::finish).try_for_each(|line| writeln!(out, "{line}"))?;
+    notes.iter().for_each(|note| eprintln!("note: {note}"));
     Ok(())
 }
 
-/// The LSN at which a quarantined log was truncated, from the name of its directory. The log begins earlier,
-/// but records before this LSN are still part of the shard's log.
-fn truncation_lsn(directory: &Path) -> Option<u64> {
-    let is_quarantined = directory.parent()?.file_name()? == QUARANTINE;
-    let digits = directory.file_name()?.to_str()?.split('.').next()?;
-    if is_quarantined { digits.parse().ok() } else { None }
+impl Filter {
+    /// Whether `--slot` and `--key` let the record pass. The moves of a key's slot concern the key.
+    fn matches(&self, entry: &Entry<'_>, slot_of_key: Option<SlotId>) -> bool {
+        let slot = entry.record.header.slot;
+        let has_key = |key: &[u8]| {
+            Fragment::of(entry.record.body).is_some_and(|fragment| fragment.key == key)
+                || entry.changes.mutations.iter().any(|(_, mutation)| touches(mutation, slot, key))
+                || !entry.moves.is_empty() && slot_of_key == Some(slot)
+        };
+        self.slot.is_none_or(|wanted| wanted == slot.number() && entry.new_epoch.is_none())
+            && self.key.as_ref().is_none_or(|key| has_key(key.as_bytes()))
+    }
 }
 
-fn print_record(
-    shard: Option<ShardId>,
-    record: &RecordView<'_>,
-    changes: Changes<'_>,
-    filter: &Filter,
-    out: &mut dyn Write,
-) -> Result<()> {
-    let header = &record.header;
-    let wanted = filter.slot.is_none_or(|slot| slot == header.slot.number())
-        && filter.to.is_none_or(|to| record.lsn.0 < to)
-        && filter.since.is_none_or(|since_ms| header.wall_clock_ms >= since_ms)
-        && filter.until.is_none_or(|until_ms| header.wall_clock_ms < until_ms);
-    if !wanted {
-        return Ok(());
-    }
-    let mut texts = Vec::new();
-    let mut mutations = Vec::new();
-    let fragment = Fragment::of(record.body);
-    let mut touches_key =
-        filter.key.as_ref().is_none_or(|key| fragment.is_some_and(|it| it.key == key.as_bytes()));
-    let mut selected = DatabaseId::ZERO;
-    for (database, mutation) in changes.mutations {
-        touches_key |= filter.key.as_ref().is_some_and(|key| touches(&mutation, header.slot, key.as_bytes()));
-        let select = (std::mem::replace(&mut selected, database) != database)
-            .then_some(Mutation::Database { database });
-        for mutation in select.iter().chain([&mutation]) {
-            if filter.json {
-                mutations.push(json::of(mutation));
-            } else {
-                texts.push(describe(mutation, filter.full));
-            }
+/// Converts each mutation of a record, and each change of the database between them.
+fn convert<T>(entry: &Entry<'_>, filter: &Filter, convert: impl Fn(&Mutation<'_>) -> T) -> Vec<T> {
+    let (mut converted, mut selected) = (Vec::new(), DatabaseId::ZERO);
+    // A client's record is one command or transaction, so it is shown whole. A record that a slot move has
+    // copied holds many unrelated keys, which would bury the key of `--key`.
+    let only_key = filter.key.as_ref().filter(|_| entry.is_copy());
+    for &(database, ref mutation) in &entry.changes.mutations {
+        if only_key.is_some_and(|key| !touches(mutation, entry.record.header.slot, key.as_bytes())) {
+            continue;
         }
-    }
-    if !touches_key {
-        return Ok(());
-    }
-    let time = utc(header.wall_clock_ms);
-    let metadata =
-        (header.kind == RecordKind::Metadata).then(|| holdfast_raft::descriptions::describe(record.body));
-    if filter.json {
-        let mut line = serde_json::json!({
-            "lsn": record.lsn.0,
-            "bytes": record.bytes.len(),
-            "kind": format!("{:?}", header.kind),
-            "more_follows": header.flags & MORE_FOLLOWS != 0,
-            "slot": header.slot.number(),
-            "epoch": header.epoch.number().0,
-            "sequence": header.sequence.0,
-            "time_ms": header.wall_clock_ms,
-            "mutations": mutations,
-            "writer": json::of_writer(changes.writer.as_deref()),
-        });
-        if let Some(shard) = shard {
-            line["shard"] = shard.to_string().into();
+        if std::mem::replace(&mut selected, database) != database {
+            converted.push(convert(&Mutation::Database { database }));
         }
-        if let Some(text) = metadata {
-            line["metadata"] = text.into();
+        converted.push(convert(mutation));
+    }
+    converted
+}
+
+/// The name of a kind of record.
+pub(super) fn kind_name(kind: RecordKind) -> &'static str {
+    match kind {
+        RecordKind::Mutations => "Mutations",
+        RecordKind::EpochStart => "EpochStart",
+        RecordKind::Metadata => "Metadata",
+    }
+}
+
+fn as_json(entry: &Entry<'_>, filter: &Filter) -> String {
+    let (record, header) = (&entry.record, &entry.record.header);
+    let mutations = convert(entry, filter, |mutation| {
+        let mut object = json::of(mutation);
+        if let Mutation::Restore { value, .. } | Mutation::RestoreMore { value, .. } = mutation {
+            object["contents"] = values::json(value);
         }
-        writeln!(out, "{line}")?;
-        return Ok(());
+        object
+    });
+    let mut line = json!({
+        "shard": entry.timeline.shard.to_string(),
+        "lsn": record.lsn.0,
+        "bytes": record.bytes.len(),
+        "kind": kind_name(header.kind),
+        "discarded": entry.fate == Fate::Discarded,
+        "more_follows": header.flags & MORE_FOLLOWS != 0,
+        "slot": header.slot.number(),
+        "epoch": header.epoch.number().0,
+        "sequence": header.sequence.0,
+        "time_ms": header.wall_clock_ms,
+        "mutations": mutations,
+        "writer": json::of_writer(entry.changes.writer.as_deref()),
+    });
+    if header.kind == RecordKind::Metadata {
+        line["metadata"] = holdfast_raft::descriptions::describe(record.body).into();
     }
-    if let Some(text) = metadata {
-        return Ok(writeln!(out, "{} {time} {text}", record.lsn)?);
+    if let Some(epoch) = entry.new_epoch {
+        line["master"] = epoch.master.to_string().into();
     }
+    if entry.is_copy() {
+        line["copied_from"] = entry.arrives_from.map(|shard| shard.to_string()).into();
+    }
+    if !entry.moves.is_empty() {
+        line["slot_moves"] = entry.moves.iter().map(move_as_json).collect();
+    }
+    line.to_string()
+}
+
+fn move_as_json(slot_move: &SlotMove) -> serde_json::Value {
+    let step = match slot_move.step {
+        Step::BeginsToLeave => "begins_to_leave",
+        Step::Left => "left",
+        Step::BeginsToArrive => "begins_to_arrive",
+        Step::Arrived => "arrived",
+        Step::Stays | Step::DoesNotArrive => "cancelled",
+    };
+    json!({ "step": step, "other_shard": slot_move.other.map(|shard| shard.to_string()) })
+}
+
+fn as_text(entry: &Entry<'_>, names_shard: bool, filter: &Filter) -> String {
+    let (record, header) = (&entry.record, &entry.record.header);
+    let shard = if names_shard { format!("{} ", short(entry.timeline.shard)) } else { String::new() };
+    let (start, mark) = (format!("{shard}{} {}", record.lsn, utc(header.wall_clock_ms)), entry.fate.mark());
+    if header.kind == RecordKind::Metadata {
+        return format!("{start} {}", holdfast_raft::descriptions::describe(record.body));
+    }
+    if let Some(epoch) = entry.new_epoch {
+        return format!("{start} {} {mark}--- {epoch}", entry.place());
+    }
+    let slot = format!("slot {}", header.slot);
+    let mut lines = Vec::from_iter(
+        entry.moves.iter().map(|step| format!("{start} {} {mark}--- {}", entry.place(), step.text(&slot))),
+    );
+    // The other mutations of a slot move's own record only keep track of the move.
+    if !entry.moves.is_empty() && entry.is_migration() && !entry.is_copy() && !filter.full {
+        return lines.join("\n");
+    }
+    let texts = convert(entry, filter, |mutation| describe(mutation, filter.full));
+    let what = if !texts.is_empty() {
+        texts.join("; ")
+    } else if Fragment::of(record.body).is_some() {
+        "a fragment of a long change that spans several records; the last fragment shows the change, \
+         unless --from skips the first fragment"
+            .to_owned()
+    } else {
+        kind_name(header.kind).to_owned()
+    };
     let more = if header.flags & MORE_FOLLOWS != 0 { " (more follows)" } else { "" };
-    let what = match fragment {
-        _ if !texts.is_empty() => texts.join("; "),
-        Some(_) => {
-            "a fragment of a long change that spans several records; the last fragment shows the change, \
-             unless --from skips the first fragment"
-                .to_owned()
-        }
-        None => format!("{:?}", header.kind),
+    let by = match &entry.changes.writer {
+        Some(writer) => format!(" by {writer}"),
+        None if entry.is_copy() => format!(" copied from {}", other_shard(entry.arrives_from)),
+        None if entry.is_migration() => " by a slot move".to_owned(),
+        None => String::new(),
     };
-    let lsn = record.lsn;
-    let slot = header.slot;
-    let epoch = header.epoch;
-    let sequence = header.sequence;
-    let shard = shard.map(|shard| format!("{} ", short(shard))).unwrap_or_default();
-    let by = changes.writer.map(|writer| format!(" by {writer}")).unwrap_or_default();
-    writeln!(out, "{shard}{lsn} {time} slot {slot} epoch {epoch} seq {sequence}{more} {what}{by}")?;
-    Ok(())
-}
-
-#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-pub(super) fn touches(mutation: &Mutation<'_>, slot: SlotId, key: &[u8]) -> bool {
-    match mutation {
-        Mutation::Rename { from, to } | Mutation::Copy { from, to } => **from == *key || **to == *key,
-        Mutation::FlushSlot | Mutation::SwapDatabases { .. } => slot == SlotId::from_key(key),
-        Mutation::Move { key: moved, .. } => **moved == *key,
-        Mutation::Database { .. } => false,
-        mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream, Json) => {
-            mutation.key() == Some(key)
-        }
-    }
+    lines.push(format!(
+        "{start} {slot} epoch {} seq {}{more} {mark}{what}{by}",
+        header.epoch, header.sequence
+    ));
+    lines.join("\n")
 }
 
 /// A mutation as one line, values as redis-cli prints them.
@@ -224,7 +267,7 @@ pub(super) fn describe(mutation: &Mutation<'_>, full: bool) -> String {
         Mutation::Persist { key } => bin(key),
         Mutation::Rename { from, to } | Mutation::Copy { from, to } => format!("{} {}", bin(from), bin(to)),
         Mutation::Restore { key, value, expiry: at } => {
-            format!("{} ({} bytes){}", bin(key), value.len(), expiry(at))
+            format!("{} {}{}", bin(key), values::text(value, full, &bin), expiry(at))
         }
         Mutation::Move { key, to_database } => format!("{} to database {}", bin(key), to_database.0),
         Mutation::FlushSlot => String::new(),
@@ -265,7 +308,7 @@ pub(super) fn describe(mutation: &Mutation<'_>, full: bool) -> String {
         }
         Mutation::Database { database } => format!("{} from here on", database.0),
         Mutation::SwapDatabases { one, other } => format!("{} {}", one.0, other.0),
-        Mutation::RestoreMore { key, value } => format!("{} ({} bytes)", bin(key), value.len()),
+        Mutation::RestoreMore { key, value } => format!("{} {}", bin(key), values::text(value, full, &bin)),
         Mutation::StreamAdd { key, id, fields } => {
             let fields: Vec<String> =
                 fields.iter().map(|(field, value)| format!("{} {}", bin(field), bin(value))).collect();
