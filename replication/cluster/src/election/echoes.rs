@@ -179,8 +179,8 @@ impl Echoes {
         self.sent += 1;
         self.began_ms = now_ms;
         self.fetches = fetches;
-        // Further fetches get no time for round trips, because they are all requested at once. With such time,
-        // a distant voter would make any rate look fast.
+        // Further fetches get no time for round trips, because they are all requested at once. With such
+        // time, a distant voter would make any rate look fast.
         let fast_ms = FAST_MS_MIN.max(u64::from(fetches) * FAST_FETCH_MS);
         self.is_fast_until_ms = now_ms + fast_ms + ROUND_TRIPS * trip_ms;
         let timeout_ms = pass_ms + LOST_AFTER_MS;
@@ -410,7 +410,8 @@ mod tests {
 
     #[test]
     fn a_distant_voter_does_not_make_a_slow_path_look_fast() {
-        // Connecting takes nine round trips of 80 ms. The rest is the time for 1 MiB at 600 KB/s and at 2 MB/s.
+        // Connecting takes nine round trips of 80 ms. The rest is the time for 1 MiB at 600 KB/s and at 2
+        // MB/s.
         for (transfer_ms, is_fast) in [(1750, false), (525, true)] {
             let mut echoes = Echoes::default();
             echoes.begin(100_000, &[node_id(3)], EchoPurpose::OwnLink, 16, |_| 80);
