@@ -7,10 +7,14 @@ use holdfast_ids::{Epoch, Lsn, ShardId};
 use crate::branches::heads;
 use crate::catalog::{Catalog, Occurrence};
 use crate::contents::{Index, RestorePoint};
-use crate::error::{ArchiveError, Result, damaged};
+use crate::error::{ArchiveError, Result, damaged, if_valid};
 use crate::names::{IndexName, Object, TimelineId};
 use crate::records::Records;
 use crate::timeline::{CLOCKS_DIFFER_MS_MAX, Chunk, DISORDER_MS_MAX, Timeline};
+
+/// A record gets its timestamp before its LSN, so timestamps are slightly out of order. A step back of more
+/// than this counts as a clock that went back. A script that runs for longer gets the time at which it ends.
+const LOGGING_DELAY_MS_MAX: u64 = 1000;
 
 /// The point in time to restore.
 #[derive(Clone, Debug)]
@@ -131,10 +135,10 @@ pub fn plan(catalog: &Catalog, point_in_time: &PointInTime) -> Result<Vec<Cut>, 
         });
         if let Some(at_ms) = at_ms {
             let later = &timeline.chunks[timeline.chunks.partition_point(|chunk| chunk.end <= lsn)..];
-            let is_near = |chunk: &Chunk| chunk.name.newest_ms < at_ms.saturating_add(CLOCKS_DIFFER_MS_MAX);
             // Include the first chunk that ends beyond the clock skew, because that chunk may begin within
             // the skew.
-            let count = later.iter().position(|chunk| !is_near(chunk)).map_or(later.len(), |at| at + 1);
+            let count =
+                later.iter().position(|chunk| !chunk.ends_near(at_ms)).map_or(later.len(), |at| at + 1);
             cut.later_log = later[..count].to_vec();
         }
         cuts.push(cut);
@@ -178,57 +182,79 @@ fn only(heads: Vec<&Timeline>) -> Result<Option<&Timeline>, PlanError> {
     }
 }
 
-/// Position and time of the chunk's first group of records that is later than this time.
-fn first_later(
-    catalog: &Catalog,
-    timeline: &Timeline,
-    chunk: Chunk,
+/// A stretch of log whose time has passed the time to restore.
+struct LaterStretch {
+    /// The time of the stretch's first record.
+    first_ms: u64,
+    /// The latest time of the stretch's records.
+    newest_ms: u64,
+}
+
+impl LaterStretch {
+    /// Whether a record with this time shows that the clock went back, so that `at_ms` may occur again.
+    fn is_ended_by(&self, record_ms: u64, at_ms: u64) -> bool {
+        let is_back = record_ms <= at_ms && record_ms.saturating_add(LOGGING_DELAY_MS_MAX) < self.newest_ms;
+        // If the clock was far ahead at the first record, that record's true time may be before `at_ms`.
+        is_back || record_ms.saturating_add(DISORDER_MS_MAX) < self.first_ms
+    }
+}
+
+/// Finds the LSNs at which a log's time passes `at_ms`. There are several if a clock went back.
+struct TimeSearch {
     at_ms: u64,
-) -> Result<Option<(Lsn, u64)>> {
-    // The object's latest record may lie outside this chunk, so there may be no match.
-    if chunk.name.newest_ms > at_ms {
-        let mut records = Records::new(&catalog.objects, timeline.id, &[chunk]);
-        // All records of a group have the same time.
+    places: Vec<Lsn>,
+    /// The stretch that begins at the last entry of `places`, until the time goes back.
+    later: Option<LaterStretch>,
+}
+
+impl TimeSearch {
+    /// All records of a group have the same time, so no place lies inside a group.
+    fn read(&mut self, mut records: Records) -> Result<()> {
         while let Some(record) = records.take()? {
-            if record.header.wall_clock_ms > at_ms {
-                return Ok(Some((record.lsn, record.header.wall_clock_ms)));
+            let record_ms = record.header.wall_clock_ms;
+            self.later.take_if(|later| later.is_ended_by(record_ms, self.at_ms));
+            if self.later.is_none() && record_ms > self.at_ms {
+                self.places.push(record.lsn);
+                self.later = Some(LaterStretch { first_ms: record_ms, newest_ms: record_ms });
             }
+            self.note_time(record_ms);
+        }
+        Ok(())
+    }
+
+    fn note_time(&mut self, record_ms: u64) {
+        if let Some(later) = &mut self.later {
+            later.newest_ms = later.newest_ms.max(record_ms);
         }
     }
-    Ok(None)
 }
 
 /// The LSN at which the log's time passes `at_ms`.
 fn place_of_time(catalog: &Catalog, timeline: &Timeline, at_ms: u64) -> Result<Lsn, PlanError> {
     let from = timeline.indexes.first().map_or(Lsn::ZERO, |index| index.end);
     let chunks = timeline.chunks.iter().filter(|chunk| chunk.end > from);
-    // `places` holds the LSNs at which the log's time passes `at_ms`. `is_later` says whether the scan is
-    // currently past `at_ms`.
-    let mut places = Vec::new();
-    let mut is_later = false;
-    let mut before_ms = 0;
-    let mut is_near = false;
-    // Time of the record at the last entry of `places`. If the clock goes back after that record, its true
-    // time is unknown.
-    let mut place_ms = 0;
+    let mut search = TimeSearch { at_ms, places: Vec::new(), later: None };
+    let mut previous: Option<Chunk> = None;
     for chunk in chunks.map(|chunk| Chunk { first: chunk.first.max(from), ..*chunk }) {
         let newest_ms = chunk.name.newest_ms;
-        // A new chunk begins wherever a clock goes back. Within that chunk, the time may pass `at_ms` again.
-        if is_later && (std::mem::take(&mut is_near) || newest_ms < before_ms) {
-            let mut records = Records::new(&catalog.objects, timeline.id, &[chunk]);
-            let first_ms = records.take()?.map_or(newest_ms, |record| record.header.wall_clock_ms);
-            let is_not_before = |ms: u64| first_ms.saturating_add(DISORDER_MS_MAX) >= ms;
-            is_later = is_not_before(before_ms) || first_ms > at_ms && is_not_before(place_ms);
+        let records = || Records::new(&catalog.objects, timeline.id, &[chunk]);
+        match previous.replace(chunk).filter(|_| search.later.is_some()) {
+            None if newest_ms > at_ms => search.read(records())?,
+            None => {}
+            // The last place is in the previous chunk, or this chunk's name shows that a clock went back.
+            Some(previous)
+                if search.places.last() >= Some(&previous.first) || newest_ms < previous.name.newest_ms =>
+            {
+                search.read(records())?;
+            }
+            // A name does not show a step after which the clock caught up within the chunk. This chunk is
+            // read only as a precaution, so a garbled one is skipped, just as a missing one is.
+            Some(previous) if previous.ends_near(at_ms) => _ = if_valid(search.read(records()))?,
+            Some(_) => search.note_time(newest_ms),
         }
-        if !is_later && let Some((place, record_ms)) = first_later(catalog, timeline, chunk, at_ms)? {
-            is_later = true;
-            is_near = true;
-            place_ms = record_ms;
-            places.push(place);
-        }
-        before_ms = newest_ms;
     }
-    places.extend((!is_later || timeline.was_ahead(place_ms)).then(|| timeline.end()));
+    let TimeSearch { mut places, later, .. } = search;
+    places.extend(later.is_none_or(|later| timeline.was_ahead(later.first_ms)).then(|| timeline.end()));
     let place = match (places[0], places[places.len() - 1], catalog.occurrence) {
         (first, last, None) if first != last => {
             return Err(PlanError::TimeCameTwice(timeline.id.shard, first, last));

@@ -22,9 +22,8 @@ use crate::objects::{Listed, Objects};
 /// The replayed log then includes any slot migration that happened near that point in time.
 pub const CLOCKS_DIFFER_MS_MAX: u64 = 60_000;
 
-/// A record gets its timestamp before its LSN, so timestamps are slightly out of order. A step back of more
-/// than this means that the clock was set back. The uploader ends the chunk there, so that a reader can find
-/// the step.
+/// The uploader ends a chunk where the timestamps step back by more than this, so that a reader can find a
+/// large step without reading the whole log. Smaller steps may lie inside a chunk.
 pub const DISORDER_MS_MAX: u64 = 5000;
 
 /// The valid part of a log object: the part that no other object overlaps or replaces.
@@ -36,6 +35,14 @@ pub struct Chunk {
     pub first: Lsn,
     /// Where it ends.
     pub end: Lsn,
+}
+
+impl Chunk {
+    /// Whether the chunk ends before `at_ms`, or so soon after it that a clock which is only slightly wrong
+    /// may still go back to that time in the next chunk.
+    pub(crate) fn ends_near(&self, at_ms: u64) -> bool {
+        self.name.newest_ms < at_ms.saturating_add(CLOCKS_DIFFER_MS_MAX)
+    }
 }
 
 /// A timeline as found in a listing.
@@ -314,6 +321,18 @@ impl Timeline {
                 && complete.at_ms > 0
                 && record_ms > complete.at_ms.saturating_add(CLOCKS_DIFFER_MS_MAX)
         })
+    }
+
+    /// The LSN up to which the log has to be read to find the records from before `until_ms`. If a clock went
+    /// back, such records follow records with later times. The search for them ends at a missing object.
+    pub fn end_of_time(&self, until_ms: u64) -> Lsn {
+        let Some(passed) = self.chunks.iter().position(|chunk| chunk.name.newest_ms > until_ms) else {
+            return self.end();
+        };
+        let mut runs = self.chunks[passed..].chunk_by(|one, next| one.end == next.first);
+        let run = runs.next().expect("the chunk at `passed` begins a run");
+        let last_near = run.iter().rposition(|chunk| chunk.ends_near(until_ms));
+        run[last_near.map_or(0, |at| at + 1).min(run.len() - 1)].end
     }
 
     /// The log from `from` to `end`.

@@ -105,7 +105,7 @@ fn explain(archive: &Archive, catalog: &Catalog, error: &PlanError) -> anyhow::E
         PlanError::Forked(heads) => fork_advice(heads),
         PlanError::TimeCameTwice(..) => {
             "Add --occurrence last if the clock had been ahead before it was set back, or --occurrence \
-             first if the clock was right until it was set back"
+             first if the clock was right until it was set back, or if the master only stalled"
                 .to_owned()
         }
         PlanError::TooEarly => "Choose a later point in time".to_owned(),

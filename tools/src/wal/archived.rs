@@ -71,8 +71,7 @@ fn wanted_chunks(catalog: &Catalog, timeline: &Timeline, query: &Query<'_>) -> R
         chunk.name.newest_ms.saturating_add(NOTE_LASTS_MS) >= query.times.start && chunk.end > query.from
     };
     let Some(first) = timeline.chunks.iter().find(is_first) else { return Ok(Vec::new()) };
-    let last = timeline.chunks.iter().find(|chunk| chunk.name.newest_ms > query.times.end);
-    let end = last.map_or(timeline.end(), |chunk| chunk.end);
+    let end = timeline.end_of_time(query.times.end);
     let chunks = timeline.between(first.first, end)?;
     let Some(key) = query.key else { return Ok(chunks) };
     let slot = SlotId::from_key(key);

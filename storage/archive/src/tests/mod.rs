@@ -1,5 +1,7 @@
 //! Tests of uploading and restoring, with real stores and a storage in memory.
 
+/// Logs in which the time steps back by a few seconds.
+mod clock_steps;
 /// Tests with second writers, damage, wrong clocks and pruning.
 mod distrust;
 /// A group of records that needs several objects.
