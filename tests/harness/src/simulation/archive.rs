@@ -1,7 +1,7 @@
 //! The archive of a simulated cluster: a storage that fails occasionally, an intruder, and points in time
 //! that are recorded during the run and restored afterwards.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -21,6 +21,10 @@ use holdfast_storage::store::Store;
 
 use super::running_node::CurrentNode;
 use crate::history::Tick;
+
+/// How far a record's timestamp may lie outside the times that were read from the clocks. The clocks are read
+/// only once in a step, and a worker notices a change of its clock up to 5 ms late.
+const READING_ERROR_MS: u64 = 10;
 
 /// What is done to the archive behind the masters' backs, once in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,6 +80,10 @@ pub struct Noted {
     pub at: Tick,
     /// What the earliest and the latest of the nodes' clocks showed, ms.
     pub clocks: (u64, u64),
+    /// No clock has shown a later time than this so far, ms.
+    pub latest_so_far_ms: u64,
+    /// No clock showed an earlier time than this until the next noted moment, ms.
+    pub earliest_until_next_ms: u64,
     /// Where the masters' logs ended.
     pub restore_point: RestorePoint,
 }
@@ -87,6 +95,8 @@ pub struct Archive {
     pub storage: Arc<Storage>,
     /// The moments that were noted so far.
     pub noted: Vec<Noted>,
+    /// No clock has shown a later time than this so far, ms.
+    latest_ms: u64,
     /// The run may lose acknowledged writes (`write-ack local`).
     pub may_lose: bool,
     /// The planned intrusion, with the number of noted moments after which it is due.
@@ -166,11 +176,23 @@ impl Archive {
         Some(())
     }
 
+    /// Returns what the earliest and the latest of the nodes' clocks show. This must be called after every
+    /// step, because a clock that steps back shows its extreme times between two noted moments.
+    pub fn read_clocks(&mut self, nodes: usize) -> (u64, u64) {
+        let clocks = (0..nodes).map(|node| (CurrentNode::enter(node), wall_clock_ms()).1);
+        let (earliest_ms, latest_ms) =
+            clocks.fold((u64::MAX, 0), |(min, max), ms| (min.min(ms), max.max(ms)));
+        self.latest_ms = self.latest_ms.max(latest_ms + READING_ERROR_MS);
+        if let Some(last) = self.noted.last_mut() {
+            last.earliest_until_next_ms = last.earliest_until_next_ms.min(earliest_ms - READING_ERROR_MS);
+        }
+        (earliest_ms, latest_ms)
+    }
+
     /// Notes the present moment. No node is in the middle of a step, so the ends of the logs form a
     /// consistent restore point. An intrusion that is due hits the shard with `slot`.
     pub fn note(&mut self, at: Tick, slot: SlotId, nodes: usize, stores: impl Iterator<Item = Arc<Store>>) {
-        let clocks: BTreeSet<u64> =
-            (0..nodes).map(|node| (CurrentNode::enter(node), wall_clock_ms()).1).collect();
+        let clocks = self.read_clocks(nodes);
         let mut ends: BTreeMap<ShardId, _> = BTreeMap::new();
         for store in stores.filter(|store| store.slots().are_open_to_commands() && store.is_complete()) {
             let mut holds_keys = false;
@@ -187,11 +209,11 @@ impl Archive {
             ends.entry(store.shard_id()).and_modify(|known| *known = place.max(*known)).or_insert(place);
         }
         let shards = ends.into_iter().map(|(shard, (_, lsn, epoch))| (shard.0, lsn.0, epoch.0)).collect();
-        let clocks =
-            (clocks.first().copied().unwrap_or_default(), clocks.last().copied().unwrap_or_default());
         self.noted.push(Noted {
             at,
             clocks,
+            latest_so_far_ms: self.latest_ms,
+            earliest_until_next_ms: clocks.0 - READING_ERROR_MS,
             restore_point: RestorePoint { at_ms: u64::MAX, shards, backup: None },
         });
     }

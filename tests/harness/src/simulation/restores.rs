@@ -10,6 +10,7 @@ use holdfast_archive::catalog::{self, Catalog};
 use holdfast_archive::objects::Objects;
 use holdfast_archive::plan::{PlanError, PointInTime, plan};
 use holdfast_archive::prune::prune;
+use holdfast_archive::records::Records;
 use holdfast_archive::restore::{Restored, restore};
 use holdfast_archive::timeline::CLOCKS_DIFFER_MS_MAX;
 use holdfast_ids::{DatabaseId, SlotId};
@@ -29,9 +30,28 @@ const MOMENTS: usize = 30;
 pub const WRITTEN_ONCE: &str = "once";
 /// After the last fault the masters have looked at their archive within this time, and repaired it.
 const REUPLOAD_TIME: Duration = Duration::from_secs(8);
+/// A restore may omit writes from this much before its time, ms. docs/reference/archive.md promises this.
+const OMITTED_MS_MAX: u64 = 1000;
 
 fn restored(catalog: &Catalog, moment: &PointInTime, slots: &[SlotId]) -> Result<Restored, PlanError> {
     Ok(restore(&catalog.objects, &plan(catalog, moment)?, slots, &mut |_| ())?)
+}
+
+/// If a clock went back, the writes of both occurrences of a time fit the clients' view. So this checks the
+/// other half of the promise: a restore to `at_ms` is refused, or omits no write with a clearly earlier time.
+fn check_omitted_writes(catalog: &Catalog, at_ms: u64) -> Result<(), String> {
+    // `check_moment` has decided whether a refusal is legitimate.
+    let Ok(cuts) = plan(catalog, &PointInTime::Time(at_ms)) else { return Ok(()) };
+    for (cut, chunk) in cuts.iter().flat_map(|cut| cut.later_log.iter().map(move |chunk| (cut, *chunk))) {
+        let mut records = Records::new(&catalog.objects, cut.timeline, &[chunk]);
+        while let Some(record) = records.take().map_err(|error| format!("after Time({at_ms}): {error}"))? {
+            let (lsn, record_ms) = (record.lsn, record.header.wall_clock_ms);
+            if lsn >= cut.lsn && record_ms + OMITTED_MS_MAX < at_ms {
+                return Err(format!("Time({at_ms}) omits the write of {record_ms} at LSN {lsn}"));
+            }
+        }
+    }
+    Ok(())
 }
 
 impl Simulation {
@@ -111,11 +131,13 @@ impl Simulation {
             // The clocks differ, so a time may mean any moment from when the first clock shows it until the
             // last clock shows it.
             let at_ms = noted.clocks.0.midpoint(noted.clocks.1);
-            let first = archive.noted.iter().take_while(|noted| noted.clocks.1 < at_ms).last();
-            let last = archive.noted.iter().rev().take_while(|noted| noted.clocks.0 > at_ms).last();
+            let first = archive.noted.iter().take_while(|noted| noted.latest_so_far_ms < at_ms).last();
+            let last =
+                archive.noted.iter().rev().take_while(|noted| noted.earliest_until_next_ms > at_ms).last();
             if archive.noted.iter().all(|noted| noted.clocks.1 - noted.clocks.0 < CLOCKS_DIFFER_MS_MAX) {
                 let between = (first.map_or(0, |noted| noted.at), last.map_or(Tick::MAX, |noted| noted.at));
                 self.check_moment(&catalog, &PointInTime::Time(at_ms), &slots, between, load, archive)?;
+                check_omitted_writes(&catalog, at_ms)?;
             }
         }
         let horizon_ms = archive.noted[archive.noted.len() * 3 / 4].clocks.0 + CLOCKS_DIFFER_MS_MAX;

@@ -215,6 +215,9 @@ impl Simulation {
             Ok(checked) => self.coverage.add("second-copies", checked),
             Err(finding) => panic!("{finding}"),
         }
+        if let Some(archive) = &mut self.archive {
+            archive.read_clocks(self.nodes.len());
+        }
         if self.elapsed().as_millis().is_multiple_of(COMPARED_MS) {
             let watched = std::mem::take(&mut self.watched);
             self.check_equal_positions(&watched).unwrap_or_else(|finding| panic!("{finding}"));
