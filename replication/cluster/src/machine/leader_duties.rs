@@ -213,8 +213,8 @@ impl Cluster {
         }
     }
 
-    /// Whether the master of slots has failed and a living replica can take over, or the master has restarted
-    /// with a shorter log.
+    /// Whether the master has failed and a living replica can take over, or the master has restarted with a
+    /// shorter log.
     fn needs_election(&self, shard: ShardId, shard_config: &ShardConfig) -> bool {
         // Once the master has taken its role or has won an election, its fence (the oldest epoch that it
         // accepts) equals the current epoch. A lower fence means that neither has happened yet.
@@ -231,9 +231,14 @@ impl Cluster {
         if lacks_writes && !shard_config.replicas.is_empty() && self.settings.compares_logs {
             return true;
         }
+        // A shard without slots needs a master, too, so that the command that adds or removes the shard can
+        // continue. But no client waits for such a shard, so it begins no election that it may not finish.
+        let may_take_over = |replica: &NodeId| {
+            self.table.health(*replica) != Health::Failed
+                && (self.registry.slots.owns_any(shard) || shard_config.counts_as_in_sync(*replica))
+        };
         self.table.health(shard_config.master) == Health::Failed
-            && self.registry.slots.owns_any(shard)
-            && shard_config.replicas.iter().any(|replica| self.table.health(*replica) != Health::Failed)
+            && shard_config.replicas.iter().any(may_take_over)
     }
 
     fn conduct_election(&mut self, now_ms: u64, election: Election<'_>, out: &mut Outputs) {

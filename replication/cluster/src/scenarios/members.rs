@@ -79,3 +79,11 @@ fn a_stale_node_serves_nothing_before_it_has_caught_up() {
     w.run(1000);
     assert_eq!(w.view(1).routes.down, None);
 }
+
+#[test]
+fn a_shard_without_slots_replaces_its_dead_master() {
+    let mut w = three_and_three(1);
+    w.propose(1, Change::FlushSlots { node: node_id(3) });
+    w.kill(3);
+    assert!(w.run_until(4 * TIMEOUT_MS, |w| w.registry(1).is_master(node_id(6))).is_some());
+}
