@@ -5,13 +5,13 @@
 use std::io::{self, Write};
 
 use holdfast_commands::partitioned_set::is_partitioned;
-use holdfast_ids::DatabaseId;
+use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_lua::library_format;
 use holdfast_search::definitions::Definitions;
 use holdfast_storage::is_note;
 use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::rdb::Dialect;
-use holdfast_storage::rdb::file::{Checksum, PartWriter};
+use holdfast_storage::rdb::file::{Checksum, PartWriter, TOKENS_FACT};
 use holdfast_storage::store::{DatasetSnapshotError, Store, TemporaryFile};
 use holdfast_storage::types::ValueRef;
 
@@ -151,6 +151,12 @@ pub fn make_file(
     for ((database, key), list) in returning {
         let parts = || list.ends.iter().map(ValueRef::List);
         writer.key_in_parts(database.0, &key, |each| parts().try_for_each(each), list.expiry_ms)?;
+    }
+    if options.is_file_only && !options.is_functions_only {
+        // `holdfast import` raises its target's fencing tokens above this number.
+        let base = store.log().token_base().at(crate::platform::wall_clock_ms());
+        let highest = SlotId::all().map(|id| store.slots().with(id, |slot| slot.next_token(base))).max();
+        writer.fact(TOKENS_FACT, highest.unwrap_or_default().to_string().as_bytes())?;
     }
     let (head, parts) = writer.finish()?;
     commands.write_all(&completing.take()?)?;

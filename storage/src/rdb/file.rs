@@ -38,6 +38,8 @@ const EXPIRY_S: u8 = 253;
 const DATABASE: u8 = 254;
 const END: u8 = 255;
 
+/// The name of the auxiliary field in which holdfast states a number that none of its fencing tokens exceeds.
+pub const TOKENS_FACT: &[u8] = b"holdfast-tokens";
 /// Length of an RDB file's header, which contains the format version.
 pub const HEAD_BYTES: usize = 9;
 /// Minimum number of bytes to request in one read.
@@ -401,6 +403,15 @@ impl<W: Write> PartWriter<W> {
         self.version = self.version.max(VERSION_7_0);
         self.out.write_all(&[LIBRARY])?;
         self.put(|out| out.string(code))
+    }
+
+    /// Adds an auxiliary field. Servers skip the fields that they do not know.
+    pub fn fact(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
+        self.put(|out| {
+            out.raw(&[FACT]);
+            out.string(name);
+            out.string(value);
+        })
     }
 
     /// Writes the last part of the file. Returns the file's header and the output.

@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use holdfast_harness::client::{Client, Reply};
-use holdfast_harness::cluster::{ClusterUnderTest, Suite};
+use holdfast_harness::cluster::{ClusterUnderTest, Suite, redis_cli};
 use holdfast_harness::foreign_clients::{ioredis, python};
 use holdfast_harness::process::Node;
 use holdfast_harness::zeroed_log::{wait_until_log_is_durable, zero_log_tail};
@@ -169,4 +169,16 @@ fn fencing_tokens_keep_rising_when_keys_are_imported_into_a_cluster() {
         let name = cluster.key_served_by(master, "another");
         assert!(lock(&mut cluster.client(master), &name, 2).integer() > a_day_ahead);
     }
+}
+
+#[test]
+fn fencing_tokens_keep_rising_when_keys_move_through_an_rdb_file() {
+    let [source, target] = [(); 2].map(|()| Node::temporary(SUITE.binary, &[]));
+    let mut client = source.client();
+    let a_day_ahead = lock(&mut client, "lock", 1).integer() + 86_400_000_000;
+    assert!(client.call(&["HF.ARCHIVE", "TOKENS", &a_day_ahead.to_string()]).is_ok());
+    let file = source.directory().join("copy.rdb").display().to_string();
+    assert!(redis_cli(&["-p", &source.port.to_string(), "--rdb", &file]).status.success());
+    tool(&format!("import --from {file} --to {}", target.address())).unwrap();
+    assert!(lock(&mut target.client(), "another", 2).integer() > a_day_ahead);
 }

@@ -14,6 +14,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::batches::Batches;
 use super::replay::{Replay, Share, Tally};
 use super::target::Target;
+use super::tokens;
+use crate::client::connections;
 use crate::print::{counted, print_line};
 
 /// The files that hold one server's data, in their order.
@@ -146,5 +148,14 @@ pub(super) fn import(paths: &[&Path], target: &Arc<Target>, tally: &Arc<Tally>) 
     let summary = format!("{keys} copied from {source} to {}, {changes} replayed", target.servers.name);
     target.change_all(&["END", &target.run, &summary])?;
     [summary].into_iter().chain(tally.left_out_line()).for_each(print_line);
-    Ok(())
+    // The target accepts this write only now that the import has ended.
+    match tally.highest_token.load(Relaxed) {
+        0 => Ok(()),
+        highest => tokens::raise(&connections::Target::new(&target.servers), highest).with_context(|| {
+            format!(
+                "the keys were copied, but the target may give lower fencing tokens than the source did. If \
+                 you use HF.LOCK, send each master HF.ARCHIVE TOKENS {highest}"
+            )
+        }),
+    }
 }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::BuildHasher as _;
 use std::io::Read;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_protocol::command_table::arguments::is;
@@ -15,7 +15,7 @@ use holdfast_protocol::glob;
 use holdfast_protocol::resp::{Limits, RequestParser};
 use holdfast_storage::number::parse_i64;
 use holdfast_storage::platform::clock::wall_clock_ms;
-use holdfast_storage::rdb::file::{FileReader, Item, Key, libraries_of_dump};
+use holdfast_storage::rdb::file::{FileReader, Item, Key, TOKENS_FACT, libraries_of_dump};
 use holdfast_storage::types::{Value, ValueRef};
 use parking_lot::Mutex;
 
@@ -39,6 +39,8 @@ pub(super) struct Tally {
     pub reads_indexes: bool,
     pub keys: AtomicU64,
     pub changes: AtomicU64,
+    /// The highest fencing token that a file from holdfast has stated, or 0.
+    pub highest_token: AtomicI64,
     /// With several files: the file in which each key appeared, by the key's hash.
     pub named_by: Mutex<HashMap<u64, usize>>,
     /// Counts of the keys, commands and module settings that were left out, by description.
@@ -177,6 +179,9 @@ impl Replay {
                 }
                 Item::Fact(name, value) if name == b"repl-stream-db" => {
                     selected = parse_i64(&value).unwrap_or(0).max(0) as u64
+                }
+                Item::Fact(name, value) if name == TOKENS_FACT => {
+                    self.tally.highest_token.fetch_max(parse_i64(&value).unwrap_or(0), Relaxed);
                 }
                 Item::Fact(..) => {}
             }
