@@ -58,17 +58,24 @@ enum ConfigVerb {
 
 /// One directive on one node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
-struct Setting {
+pub(crate) struct Setting {
     /// The value in effect.
-    value: String,
+    pub value: String,
     /// `stored`, `CONFIG SET`, `file` or `default`.
     origin: String,
     /// The value from the node's configuration file or command line, if either sets this directive.
     in_file: Option<String>,
 }
 
+impl Setting {
+    /// Whether the value is stored for all members.
+    pub fn is_stored(&self) -> bool {
+        self.origin == "stored"
+    }
+}
+
 /// Reads the node's settings, by name. Secrets and directives without effect are left out.
-fn settings_of(node: &mut NodeClient) -> Result<BTreeMap<String, Setting>> {
+pub(crate) fn settings_of(node: &mut NodeClient) -> Result<BTreeMap<String, Setting>> {
     let rows: Vec<(String, String, String, Option<String>)> = node.call(&["HF.CONFIG", "LIST"])?;
     Ok(rows
         .into_iter()

@@ -4,6 +4,7 @@ mod contents;
 pub mod support;
 mod files;
 mod live;
+mod obstacles;
 mod out;
 mod page;
 mod sentinels;

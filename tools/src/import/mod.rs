@@ -27,6 +27,8 @@ mod batches;
 mod spread;
 /// Applies the source's file and commands to the target.
 mod replay;
+/// Finds what an import key by key cannot copy, before it begins.
+mod obstacles;
 /// An import from files.
 mod files;
 /// A queue of bytes on disk.
@@ -67,6 +69,7 @@ use crate::client::servers::{Masters, Servers};
 use crate::print::{counted, print_line};
 use copy::{Copier, Counts};
 use follow::Follow;
+use obstacles::{Selection, Survey};
 use replay::Tally;
 use switch::SwitchOptions;
 
@@ -222,9 +225,9 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
 /// source is a backup of one shard, only that shard's members of each partitioned sorted set are copied.
 ///
 /// # Errors
-/// When source and target are the same, when one of them does not answer or refuses a command, when the
-/// target lacks a database that the source uses, and when there are keys that cannot be copied. Keys that
-/// were copied before the error stay in the target.
+/// When source and target are the same, when [`obstacles::check`] finds an obstacle, when one side does not
+/// answer or refuses a command, and when there are keys that cannot be copied. Keys that were copied before
+/// the error stay in the target.
 fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &Servers) -> Result<()> {
     let from = &from_servers.first()?;
     let to = &to_servers.first()?;
@@ -240,48 +243,26 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         from_processes.is_disjoint(&to_processes),
         "{from} and {to} are the same node or cluster: nothing was changed"
     );
+    let selection = Selection {
+        pattern: &arguments.pattern,
+        without: &arguments.without,
+        with_users: arguments.with_users,
+    };
+    let Survey { indexes: definitions, mut problems } =
+        obstacles::check(&selection, &sources, from_servers, to_servers)?;
+    // Users come first, so that a rule that the target rejects is found before the long copy.
+    if arguments.with_users {
+        print_line(users::copy_users(&mut from_servers.connect(&sources.asked)?, to_servers)?);
+    }
     let mut counts = Counts::default();
     let mut parts = Outcome::default();
     let mut target = Target::new(to_servers);
     let mut libraries = BTreeMap::new();
-    let mut definitions = BTreeSet::new();
-    let mut problems = Vec::new();
-    let mut highest_token = None;
-    for (host, port) in sources.addresses {
+    // Raise the tokens now, because the target also serves its clients if the copy fails halfway.
+    let are_tokens_raised = raise_tokens(&sources, from_login, &target);
+    for (host, port) in sources.addresses.clone() {
         let mut node = NodeClient::connect(&host, port, from_login)?;
         let changes_before = writes_of(&mut node);
-        // A node that is started alone on a member's data directory reports itself as a replica without a
-        // master.
-        let link = node.fields(&["INFO", "replication"])?;
-        if link.contains_key("master_host") && link.get("master_link_status").is_some_and(|it| it == "down") {
-            problems.push(format!(
-                "{} is a replica that does not reach its master, so it may lack writes. Import from the \
-                 master; if the master is lost, first send the replica REPLICAOF NO ONE",
-                node.address
-            ));
-        }
-        if arguments.pattern == "*" {
-            let tally = Tally { without: arguments.without.clone(), ..Tally::default() };
-            match tally.indexes(&mut node) {
-                Ok(found) => definitions.extend(found),
-                Err(error) => problems.push(format!("{error:#}")),
-            }
-        }
-        if let Some(count) =
-            node.fields(&["INFO", "stats"])?.get("elements_in_flight").filter(|it| *it != "0")
-        {
-            let text = format!(
-                "{} has {count} popped elements in flight, which were not copied (clients have not yet \
-                 confirmed that they received these list elements). Stop its queue workers first, or \
-                 import a file made by redis-cli --rdb, which contains these elements",
-                node.address
-            );
-            if arguments.pattern == "*" {
-                problems.push(text)
-            } else {
-                print_line(format!("warning: {text}"))
-            }
-        }
         match crate::client::libraries::libraries(&mut node) {
             Ok(found) => libraries.extend(found.into_iter().filter(|_| arguments.pattern == "*")),
             Err(error) => {
@@ -297,12 +278,6 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         if !is_from_cluster && is_to_cluster {
             parts = copy_parts(&mut source, &mut target, &arguments.pattern, arguments.replace)?;
         }
-        match tokens::highest(&mut node) {
-            Ok(found) => highest_token = highest_token.max(found),
-            Err(error) => {
-                warn_of_tokens(&error.context(format!("cannot read the tokens of {}", node.address)))
-            }
-        }
         if writes_of(&mut node) != changes_before {
             print_line(format!(
                 "warning: {} took writes during the copy, and the target may lack them. Stop its writers first, or use --follow",
@@ -310,8 +285,9 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
             ));
         }
     }
-    if let Some(Err(error)) = highest_token.map(|highest| tokens::raise(&target, highest)) {
-        warn_of_tokens(&error.context(format!("cannot raise the tokens of {to}")));
+    // Raise them again, because the source may have issued more tokens during the copy.
+    if are_tokens_raised {
+        raise_tokens(&sources, from_login, &target);
     }
     if !libraries.is_empty() {
         let load =
@@ -324,9 +300,6 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     match indexes::create(to_servers, definitions) {
         Ok(line) => line.iter().for_each(print_line),
         Err(error) => problems.push(format!("{error:#}")),
-    }
-    if arguments.with_users {
-        print_line(users::copy_users(&mut from_servers.connect(&sources.asked)?, to_servers)?);
     }
     print_line(format!("{} copied from {from} to {to}", counted(counts.copied, "key")));
     if counts.kept > 0 {
@@ -362,13 +335,25 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     if problems.is_empty() { Ok(()) } else { bail!("{}", problems.join("; ")) }
 }
 
-/// This is a warning and not an error, because most applications use no locks, and a user who may only read
-/// and write keys cannot access the tokens.
-fn warn_of_tokens(error: &anyhow::Error) {
-    print_line(format!(
-        "warning: the target may give lower fencing tokens than the source did. If you use HF.LOCK, import \
-         again from the masters, as an administrator on both sides: {error:#}"
-    ));
+/// Raises the target's fencing tokens above the source's, and returns whether that has succeeded. A failure
+/// is a warning and not an error, because most applications use no locks, and a user who may only read and
+/// write keys cannot access the tokens.
+fn raise_tokens(sources: &Masters, login: &Login, target: &Target<'_>) -> bool {
+    let highest_of = |node: Result<NodeClient>| {
+        let mut node = node?;
+        tokens::highest(&mut node).with_context(|| format!("cannot read the tokens of {}", node.address))
+    };
+    let raised = sources.connect(login).map(highest_of).collect::<Result<Vec<_>>>().and_then(|all| {
+        let Some(highest) = all.into_iter().flatten().max() else { return Ok(()) };
+        tokens::raise(target, highest).context("cannot raise the tokens of the target")
+    });
+    if let Err(error) = &raised {
+        print_line(format!(
+            "warning: the target may give lower fencing tokens than the source did. If you use HF.LOCK, \
+             import again from the masters, as an administrator on both sides: {error:#}"
+        ));
+    }
+    raised.is_ok()
 }
 
 /// A number that changes with each write to the server; `None` if the server reports none.
