@@ -7,7 +7,7 @@ use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_ids::Cause;
 use holdfast_protocol::node_line::Fields;
@@ -79,10 +79,13 @@ pub fn status(arguments: &StatusArguments) -> Result<ExitCode> {
 pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> {
     let entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, login).map_err(|error| {
         if matches!(Failure::of(&error), Failure::NotListening | Failure::ConnectionLost) {
-anyhow!("{error}.\nYou can also ask another node, with --node HOST:PORT. Without a master, only the members' own ports answer")
-} else {
-error
-}
+            Failure::of(&error).clone().saying(format!(
+                "{error}.\nYou can also ask another node, with --node HOST:PORT. Without a master, only the \
+                 members' own ports answer"
+            ))
+        } else {
+            error
+        }
     });
     let mut entry = entry?.at_own_port(login)?;
     // This request also makes the command fail early for a user without permissions. Otherwise all nodes
@@ -396,7 +399,12 @@ fn row(node: &Node, wide: bool) -> Vec<(String, Colour)> {
     let mut row = vec![
         plain(node.address.clone()),
         plain(node.role.to_owned()),
-        plain(if node.slots.is_empty() { "-".to_owned() } else { node.slots.join(" ") }),
+        plain(match (node.slots.is_empty(), node.is_drained && node.master.is_none()) {
+            (true, false) => "-".to_owned(),
+            (true, true) => "drained".to_owned(),
+            (false, false) => node.slots.join(" "),
+            (false, true) => format!("draining: {}", node.slots.join(" ")),
+        }),
         number(node.keys),
         match node.behind_bytes {
             None => plain("-".to_owned()),

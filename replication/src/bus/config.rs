@@ -94,7 +94,7 @@ pub enum StartError {
     /// The configured `replica-set` differs from the one that this data directory was used with.
     #[error(
         "this directory belongs to a node with {before}, and the node is started with {now}. Restore the previous setting. \
-         To change the setting, start new nodes with empty directories, and copy the keys with `holdfast import`; \
+         To change the setting, start new nodes with empty directories, and move the data with `holdfast standby`; \
          docs/reference/replica-set.md says when that is not needed",
         before = directive(before.as_deref()),
         now = directive(now.as_deref())

@@ -75,6 +75,8 @@ fn listed(name: &str, args: Arguments<'_>) -> Option<Reach> {
 
         "hf.config|list" => (&["+config|get"], No),
         "hf.config|set" | "hf.config|unset" => (&["+config|set"], Each(usize::MAX)),
+        "hf.shard|sizes" => (&["+cluster|slot-stats"], No),
+        "hf.shard|drain" | "hf.shard|undrain" => (&["+cluster|migrateslots"], Each(3)),
         "hf.unfence" | "hf.finishupgrade" => (&[ALL_KEYS], Each(1)),
 
         // The state of an import may contain key names, so reading it requires permission to read all keys.
@@ -163,7 +165,7 @@ mod tests {
     fn a_user_who_lacks_some_keys_or_databases_runs_only_commands_that_reach_no_other_key() {
         for rules in ["~own* +@all", "~own* %W~* +@all", "~* db=0 +@all"] {
             assert_eq!(
-                allowed(&format!("{rules} -acl|users -config")),
+                allowed(&format!("{rules} -acl|users -config -cluster")),
                 "hf.archive position, hf.archive repair, hf.archive upload, hf.extend, hf.fenced, hf.inflight, hf.lock, \
                  hf.restore, hf.standby forget, hf.unlock, hf.zpartition",
                 "{rules}"
@@ -182,6 +184,8 @@ mod tests {
             ("~* +@all -acl|list", copies),
             ("~* +@all -config|get", "hf.config list"),
             ("~* +@all -config|set", "hf.config set, hf.config unset"),
+            ("~* +@all -cluster|slot-stats", "hf.shard sizes"),
+            ("~* +@all -cluster|migrateslots", "hf.shard drain, hf.shard undrain"),
             ("~* +@all -acl|users", "hf.standby state"),
             ("~* +@all -acl|deluser", "hf.standby change"),
             ("~* +@all -function|dump", copies),

@@ -38,7 +38,9 @@ fn shards(nodes: &[Node]) -> Vec<Members<'_>> {
 /// with few copies, then shards with slots. In a sharded cluster a master without slots can be chosen,
 /// because a new master needs its replicas before it gets slots.
 pub fn master_for<'n>(nodes: &'n [Node], new: &Node) -> Option<&'n Node> {
-    let may_get_slots = |node: &Node| !node.is_of_replica_set && !node.is_witness && node.master.is_none();
+    let may_get_slots = |node: &Node| {
+        !node.is_of_replica_set && !node.is_witness && !node.is_drained && node.master.is_none()
+    };
     let masters = nodes
         .iter()
         .filter(|node| node.is_alive && node.id != new.id && (!node.slots.is_empty() || may_get_slots(node)));

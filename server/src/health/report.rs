@@ -39,6 +39,8 @@ pub struct Node {
     pub master: Option<String>,
     /// The slots that it serves as master.
     pub slots: Vec<String>,
+    /// An operator has drained the node's shard, so the shard gets no slots.
+    pub is_drained: bool,
     /// Its shard's epoch.
     pub epoch: String,
     /// Whether the node is running.

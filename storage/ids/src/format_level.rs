@@ -27,6 +27,8 @@ impl FormatLevel {
     /// Version 1.1: a node ends the subscriptions to shard channels whose slots have left its shard, so
     /// messages of these channels need not go to other shards.
     pub const SHARD_MESSAGES: Self = Self(2);
+    /// Version 1.1: the registry marks the shards that an operator has drained.
+    pub const DRAINED_SHARDS: Self = Self(2);
     const NEWEST: Self = Self::DOCUMENTS;
     /// The level of the later version that tests simulate.
     pub const PLAYED: Self = Self(Self::NEWEST.0 + 1);

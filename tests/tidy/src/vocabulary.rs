@@ -23,7 +23,7 @@ const EXCUSED: [(&str, &str); 10] = [
         "partitioned sorted sets have a simulated client of their own",
     ),
     ("HF.INFLIGHT", "its answer depends on when a client reads its replies"),
-    ("HF.CONFIG HF.FINISHUPGRADE HF.UNFENCE", "they change the registry, and no key"),
+    ("HF.CONFIG HF.FINISHUPGRADE HF.SHARD HF.UNFENCE", "they change the registry, and no key"),
     ("MIGRATE HF.ARCHIVE HF.IMPORT HF.RESTORE HF.STANDBY", "they need another server or an archive"),
     (
         "SAVE BGSAVE BGREWRITEAOF CONFIG DEBUG MODULE",

@@ -364,6 +364,13 @@ pub enum Change {
         /// The member.
         node: NodeId,
     },
+    /// HF.SHARD DRAIN and UNDRAIN: sets [`crate::ShardConfig::is_drained`].
+    SetDrained {
+        /// The shard.
+        shard: ShardId,
+        /// The new value.
+        is_drained: bool,
+    },
 }
 
 /// The outcome of a committed change.
@@ -423,6 +430,8 @@ pub enum Refusal {
     SlotUnassigned(SlotId),
     /// The slot does not belong to the shard that it was to be taken from.
     SlotElsewhere(SlotId),
+    /// Slots were to migrate to a shard that an operator has drained.
+    TargetDrained,
     /// Slots were to be assigned to a replica.
     SlotsNeedMaster,
     /// CLUSTER REPLICATE with the node itself as its new master.
@@ -540,6 +549,10 @@ impl fmt::Display for Refusal {
             Self::SlotBusy(slot) => write!(f, "Slot {slot} is already busy"),
             Self::SlotUnassigned(slot) => write!(f, "Slot {slot} is already unassigned"),
             Self::SlotElsewhere(slot) => write!(f, "Slot {slot} does not belong to the source shard"),
+            Self::TargetDrained => f.write_str(
+                "The target shard is drained, so it accepts no slots. To use that shard again, run \
+                 `holdfast cluster drain --undo`",
+            ),
             Self::SlotsNeedMaster => f.write_str("Slots can only be assigned to a master"),
             Self::ReplicateMyself => f.write_str("Can't replicate myself"),
             Self::ReplicateReplica => f.write_str("I can only replicate a master, not a replica."),
@@ -630,7 +643,7 @@ impl fmt::Display for Refusal {
             ),
             Self::ReplicaSetKeepsSlots => f.write_str(
                 "The master of a replica set has all slots: they cannot be divided, moved or removed. To \
-                 use several masters, create a sharded cluster and copy the keys with `holdfast import`",
+                 use several masters, create a sharded cluster and move the data with `holdfast standby`",
             ),
             Self::WitnessHoldsNoData => {
                 f.write_str("A witness only votes: it gets no slots, is not a replica, and has no replicas")

@@ -68,6 +68,7 @@ impl Change {
     pub fn format_level(&self) -> FormatLevel {
         match self {
             Self::Played { level } => *level,
+            Self::SetDrained { .. } => FormatLevel::DRAINED_SHARDS,
             _ => FormatLevel::FIRST,
         }
     }
@@ -266,6 +267,7 @@ impl Registry {
                 let source = ShardState { shard: *from, expected: source };
                 self.move_slots(slots, source, ShardState { shard: *to, expected: target })
             }
+            Change::SetDrained { shard, is_drained } => self.set_drained(*shard, *is_drained),
             Change::FlushSlots { node } => self.flush(*node),
             Change::Replicate { node, master, node_is_empty } => {
                 self.replicate(*node, *master, *node_is_empty)

@@ -168,6 +168,7 @@ fn shard_config_after(
         // The old list of migrated slots may be wrong, because the lost voters may have committed later
         // migrations.
         moved: Vec::new(),
+        is_drained: shard_config.is_drained,
     }
 }
 

@@ -57,9 +57,10 @@ impl Registry {
             }
             _ if self.set_name().is_none() => Ok(()),
             Change::AssignSlots { node, slots } => check_new_owner(is_witness(node), slots),
-            Change::UnassignSlots { .. } | Change::MoveSlots { .. } | Change::FlushSlots { .. } => {
-                Err(Refusal::ReplicaSetKeepsSlots)
-            }
+            Change::UnassignSlots { .. }
+            | Change::MoveSlots { .. }
+            | Change::FlushSlots { .. }
+            | Change::SetDrained { .. } => Err(Refusal::ReplicaSetKeepsSlots),
             Change::Replicate { node, master, .. } if is_witness(node) || is_witness(master) => {
                 Err(Refusal::WitnessHoldsNoData)
             }

@@ -66,14 +66,17 @@ pub struct ShardConfig {
     pub unclean_failover: bool,
     /// The epoch of the last promotion that may have lost acknowledged writes; zero when there was none.
     pub unclean_epoch: Epoch,
-    /// A counter that increases with every change of epoch, master, in-sync set or `write_ack`, when an
-    /// election or handover begins or ends, when the in-sync set is confirmed, and when a member restarts. So
-    /// a delayed proposal is rejected even if all other fields have returned to the values that the proposer
-    /// saw.
+    /// A counter that increases with every change of epoch, master, in-sync set, `write_ack` or `is_drained`,
+    /// when an election or handover begins or ends, when the in-sync set is confirmed, and when a member
+    /// restarts. So a delayed proposal is rejected even if all other fields have returned to the values that
+    /// the proposer saw.
     pub generation: u64,
     /// The slots that have moved to this shard or away from it, unless an operator has assigned or removed
     /// them since. A member that becomes master without the newest writes may not know of these migrations.
     pub moved: Vec<SlotRange>,
+    /// An operator has drained the shard, or has begun to, so no slots migrate to it. The shard still serves
+    /// the slots that it has.
+    pub is_drained: bool,
 }
 
 impl ShardConfig {
@@ -91,6 +94,7 @@ impl ShardConfig {
             unclean_epoch: Epoch::ZERO,
             generation: 0,
             moved: Vec::new(),
+            is_drained: false,
         }
     }
 

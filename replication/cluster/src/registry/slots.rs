@@ -35,6 +35,21 @@ impl Registry {
         has_moved && self.slots.owner(slot).is_some_and(|owner| owner != shard)
     }
 
+    /// Whether an operator has drained the shard of this node.
+    pub fn is_drained(&self, node: NodeId) -> bool {
+        self.shard_of(node).is_some_and(|(_, shard_config)| shard_config.is_drained)
+    }
+
+    pub(super) fn set_drained(&mut self, shard: ShardId, is_drained: bool) -> Result<Outcome, Refusal> {
+        let shard_config = self.shards.get_mut(&shard).ok_or(Refusal::UnknownShard(shard))?;
+        if core::mem::replace(&mut shard_config.is_drained, is_drained) == is_drained {
+            return Ok(Outcome::Unchanged);
+        }
+        // A migration that was refused because of the mark must stay void after the mark is removed.
+        shard_config.begin_generation();
+        Ok(Outcome::Done)
+    }
+
     /// Changes the owner of `slots` without migrating their keys. Also removes the slots from every shard's
     /// `moved` list, because keys that a shard still holds in these slots may now be the only copy. Taking a
     /// slot from its owner raises the cluster's epoch, so that [`Registry::token_base`] shows that writes may
@@ -84,6 +99,9 @@ impl Registry {
                 return Err(Refusal::ElectionUnderWay(shard));
             }
         }
+        if self.shards[&to].is_drained {
+            return Err(Refusal::TargetDrained);
+        }
         let elsewhere = |slot: &SlotId| self.slots.owner(*slot) != Some(from);
         if let Some(slot) = slots.iter().flat_map(|range| range.slots()).find(elsewhere) {
             return Err(Refusal::SlotElsewhere(slot));
@@ -113,8 +131,44 @@ impl Registry {
 
 #[cfg(test)]
 mod tests {
-    use crate::registry::change::Change;
-    use crate::testing::{apply_ok, cluster, slots};
+    use holdfast_ids::FormatLevel;
+
+    use crate::registry::Registry;
+    use crate::registry::change::{Change, Outcome, Refusal};
+    use crate::testing::{apply_ok, cluster, node_id, record, shard_id, slots};
+
+    fn set_drained(n: u8, is_drained: bool) -> Change {
+        Change::SetDrained { shard: shard_id(n), is_drained }
+    }
+
+    #[test]
+    fn no_slots_migrate_to_a_drained_shard_until_the_mark_is_removed() {
+        let migration = |registry: &Registry| {
+            let [source, target] = [1, 2].map(|n| registry.shards[&shard_id(n)].expected());
+            let slots = [slots(0, 9)].into();
+            Change::MoveSlots { slots, from: shard_id(1), source, to: shard_id(2), target }
+        };
+        let mut registry = cluster(2, 0);
+        assert_eq!(set_drained(2, true).format_level(), FormatLevel::DRAINED_SHARDS);
+        apply_ok(&mut registry, set_drained(2, true));
+        let refused = migration(&registry);
+        assert_eq!(registry.apply(&refused), Outcome::Refused(Refusal::TargetDrained));
+        apply_ok(&mut registry, set_drained(2, false));
+        assert!(matches!(registry.apply(&refused), Outcome::Refused(_)), "the old proposal stays void");
+        apply_ok(&mut registry, set_drained(1, true));
+        assert_eq!(registry.apply(&migration(&registry)), Outcome::Done, "slots may leave a drained shard");
+    }
+
+    #[test]
+    fn the_node_that_replaces_a_drained_master_without_replicas_is_drained_too() {
+        let mut registry = cluster(2, 0);
+        apply_ok(&mut registry, Change::FlushSlots { node: node_id(2) });
+        apply_ok(&mut registry, set_drained(2, true));
+        let mut node = record(9, "a");
+        node.address = registry.nodes[&node_id(2)].address.clone();
+        apply_ok(&mut registry, Change::AdmitNode { node });
+        assert!(registry.is_master(node_id(9)) && registry.is_drained(node_id(9)));
+    }
 
     #[test]
     fn taking_slots_from_their_owner_counts_as_a_loss() {

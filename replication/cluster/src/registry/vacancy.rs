@@ -75,6 +75,9 @@ impl Registry {
         let joined = self.add_node(node, Epoch::ZERO, &[])?;
         if let Some(shard) = shard {
             self.replicate(node.id, self.shards[&shard].master, true)?;
+        } else if namesakes.iter().any(|old| self.is_drained(*old)) {
+            // The node founds a new shard in the place of a drained one, which must not get slots this way.
+            self.set_drained(node.shard, true)?;
         }
         self.replacements.extend(namesakes.into_iter().map(|old| (old, node.id)));
         Ok(joined)

@@ -283,6 +283,11 @@ enum ChangeDef {
         #[serde(with = "super::pack")]
         node: NodeId,
     },
+    SetDrained {
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        is_drained: bool,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -451,6 +456,9 @@ struct ShardConfigDef {
     generation: u64,
     #[serde(with = "super::pack", default)]
     moved: Vec<SlotRange>,
+    /// Written only if it is set, so that a registry at the first format level keeps its bytes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_drained: bool,
 }
 
 #[derive(Serialize, Deserialize)]

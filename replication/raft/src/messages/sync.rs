@@ -101,8 +101,13 @@ mod tests {
         let bytes = body::encode(&news).unwrap();
         assert_eq!(body::decode::<News>(&bytes).unwrap(), news);
         assert!((0..bytes.len()).all(|length| body::decode::<News>(&bytes[..length]).is_err()));
-        let both = (Question::News(Having::default()), Answer::News(Box::new(news)));
+        let mut both = (Question::News(Having::default()), Answer::News(Box::new(news)));
         samples::check("metadata-news", &[("question and answer".to_owned(), body::encode(&both).unwrap())]);
+        if let Answer::News(news) = &mut both.1
+            && let Some(delta) = &mut news.delta
+        {
+            delta.changed = crate::messages::tests::with_drained_shards(delta.changed.clone());
+        }
         samples::check_growth(&both, body::decode);
     }
 }

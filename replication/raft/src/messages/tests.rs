@@ -88,6 +88,7 @@ fn one_of_each() -> Vec<Change> {
         Change::NoteLoss { after: Epoch(5) },
         Change::AdmitNode { node: record(2) },
         Change::RemoveReplaced { node: id(1) },
+        Change::SetDrained { shard, is_drained: true },
         Change::SetSettings { settings: BTreeMap::from([("timeout".into(), Some("60".into()))]) },
         Change::ReportLogins { node: id(1), logins: [("default".into(), ["#ab".into()].into())].into() },
         Change::InheritPasswords(Default::default()),
@@ -136,12 +137,26 @@ fn an_introduction_has_the_bytes_of_the_sample() {
 #[test]
 fn registries_have_the_bytes_of_the_samples() {
     let bytes = encode(&PackedRegistry(full_registry())).unwrap();
-    samples::check_growth(&PackedRegistry(full_registry()), decode);
+    samples::check_growth(&PackedRegistry(with_drained_shards(full_registry())), decode);
     samples::check("metadata-registry", &[("Registry".to_owned(), bytes)]);
     let shorter = decode::<PackedRegistry>(&samples::read("metadata-registry-shorter")["Registry"]).unwrap();
     let mut expected = Registry { replacements: BTreeMap::new(), ..full_registry() };
     (expected.users.passwords, expected.users.passwords_version) = Default::default();
     assert_eq!(shorter.0, expected);
+}
+
+/// Sets the field that is written only if it is set. A later version that adds fields always writes it.
+pub(super) fn with_drained_shards(mut registry: Registry) -> Registry {
+    registry.shards.values_mut().for_each(|shard_config| shard_config.is_drained = true);
+    registry
+}
+
+#[test]
+fn a_drained_shard_is_still_drained_in_a_snapshot_of_the_registry() {
+    let registry = with_drained_shards(full_registry());
+    let bytes = encode(&PackedRegistry(registry.clone())).unwrap();
+    assert_eq!(decode::<PackedRegistry>(&bytes).unwrap().0, registry);
+    samples::check("metadata-registry-drained", &[("Registry".to_owned(), bytes)]);
 }
 
 #[test]

@@ -118,6 +118,9 @@ pub enum SourceError {
     /// The target is not a master.
     #[error("node {0} is not a master of this cluster")]
     NoMaster(NodeId),
+    /// An operator has drained the target's shard.
+    #[error("the target shard is drained, so it accepts no slots")]
+    TargetDrained,
     /// The target could not be reached, refuses the slots, or does not answer as it should.
     #[error(transparent)]
     Peer(PeerError),
@@ -257,6 +260,10 @@ impl MigrationSource {
         let shard = target.map(|(shard, _)| shard).ok_or(SourceError::NoMaster(to))?;
         if shard == mastership.shard {
             return Ok(());
+        }
+        // The registry would refuse the migration, too, but only after all keys have been copied.
+        if registry.is_drained(to) {
+            return Err(SourceError::TargetDrained);
         }
         if let Some(&other) = slots.iter().find(|slot| registry.slots.owner(**slot) != Some(mastership.shard))
         {

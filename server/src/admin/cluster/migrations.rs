@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use holdfast_cluster::gossip::view::{Owner, View};
-use holdfast_cluster::registry::change::Change;
+use holdfast_cluster::registry::change::{Change, Refusal};
 use holdfast_cluster::slots::migration_queue::{QueueError, SlotRequest};
 use holdfast_commands::context::CommandResult;
 use holdfast_ids::{NodeId, SlotRange};
@@ -30,6 +30,15 @@ fn known_master(view: &View, word: &[u8]) -> CommandResult<NodeId> {
     }
 }
 
+/// Finds the master that a client has named as the target of a migration.
+fn known_target(view: &View, word: &[u8]) -> CommandResult<NodeId> {
+    let node = known_master(view, word)?;
+    if view.registry.is_drained(node) {
+        return Err(CommandError::text(Refusal::TargetDrained.to_string()));
+    }
+    Ok(node)
+}
+
 /// `CLUSTER MIGRATESLOTS SLOTSRANGE start end [start end …] NODE node-id [SLOTSRANGE … NODE …]`: starts the
 /// migrations and replies without waiting for them.
 pub fn migrate_slots(
@@ -50,7 +59,7 @@ pub fn migrate_slots(
         let (slots, named) = after.split_at(end);
         let (Some(node), false) = (named.get(1), slots.is_empty()) else { return Err(CommandError::Syntax) };
         let slots = ranges(context, slots)?;
-        let to = known_master(&view, node)?;
+        let to = known_target(&view, node)?;
         if to == view.routes.me {
             return Err(CommandError::text(
                 "ERR CLUSTER MIGRATESLOTS moves slots from this node to another one: name another master after NODE",
@@ -280,7 +289,7 @@ pub fn set_slot(
         (b"migrating", [_]) if !is_mine => {
             return Err(CommandError::text(format!("ERR I'm not the owner of hash slot {slot}")));
         }
-        (b"migrating", [node]) => MigrationState::Migrating(known_master(&view, node)?),
+        (b"migrating", [node]) => MigrationState::Migrating(known_target(&view, node)?),
         (b"importing", [_]) if is_mine => {
             return Err(CommandError::text(format!("ERR I'm already the owner of hash slot {slot}")));
         }

@@ -9,6 +9,8 @@ pub mod exec;
 pub mod migrations;
 /// CLUSTERSCAN.
 pub mod scan;
+/// HF.SHARD.
+pub mod shard;
 /// Subcommands that only read.
 pub mod show;
 /// CLUSTER SLOT-STATS.

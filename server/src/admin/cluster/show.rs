@@ -118,7 +118,7 @@ pub fn node_line(view: &View, node: &NodeView, now_ms: u64) -> String {
         address.ip,
         address.port,
         address.bus_port,
-        flags(node),
+        flags(view, node),
         wall(node.liveness.ping_sent_ms),
         wall(node.liveness.pong_received_ms),
         node.config_epoch,
@@ -131,7 +131,7 @@ pub fn node_line(view: &View, node: &NodeView, now_ms: u64) -> String {
     line
 }
 
-fn flags(node: &NodeView) -> String {
+fn flags(view: &View, node: &NodeView) -> String {
     let mut flags = Vec::new();
     if node.myself {
         flags.push("myself");
@@ -145,12 +145,15 @@ fn flags(node: &NodeView) -> String {
     if node.record.no_failover {
         flags.push("nofailover");
     }
-    // `insync` and `witness` are holdfast's own flags. Clients only look for the flags that they know.
+    // The remaining flags are holdfast's own. Clients only look for the flags that they know.
     if node.replica_of.is_some() && node.in_sync {
         flags.push("insync");
     }
     if node.record.address.is_witness() {
         flags.push("witness");
+    }
+    if view.registry.is_drained(node.record.id) {
+        flags.push("drained");
     }
     flags.join(",")
 }

@@ -227,6 +227,7 @@ fn node(report: &Report<'_>, reports: &Reports<'_>, is_of_replica_set: bool) -> 
         is_witness: line.has("witness"),
         master: line.master.clone(),
         slots: line.slots.clone(),
+        is_drained: line.has("drained"),
         epoch: line.epoch.clone(),
         is_alive: report.is_alive(),
         is_unchecked: report.is_unchecked(),

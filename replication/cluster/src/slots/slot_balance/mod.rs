@@ -6,8 +6,9 @@
 //! No migration undoes another one, because a master gives away only slots above its share, and receives no
 //! more than its share. No migration begins while slots move for another reason, for example because a master
 //! is being drained. A master without slots receives none: either it was drained, or it is new and
-//! `holdfast cluster add` has to give it the function libraries first. Slots never move to a shard that keeps
-//! fewer copies than their current shard.
+//! `holdfast cluster add` has to give it the function libraries first. A shard whose drain has not finished
+//! neither gives nor receives slots. Slots never move to a shard that keeps fewer copies than their current
+//! shard.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -73,14 +74,16 @@ impl SlotBalance {
 /// slots with fewer copies.
 pub fn next_migration(registry: &Registry) -> Option<(Vec<SlotRange>, ShardId)> {
     let mut shards: Vec<(ShardId, Vec<u16>)> = Vec::new();
-    for &shard in registry.shards.keys().filter(|shard| registry.slots.owns_any(**shard)) {
+    let takes_part = |shard: &ShardId| registry.slots.owns_any(*shard) && !registry.shards[shard].is_drained;
+    for shard in registry.shards.keys().copied().filter(takes_part) {
         let slots = registry.slots.of_shard(shard).flat_map(SlotRange::slots);
         shards.push((shard, slots.map(SlotId::number).collect()));
     }
     // Sort so that the first migration goes from the shard with the most slots to that with the fewest.
     shards.sort_by_key(|(_, slots)| Reverse(slots.len()));
     let most = shards.first()?.1.len();
-    if most * shards.len() * 10 <= registry.slots.assigned() * 11 {
+    let total: usize = shards.iter().map(|(_, slots)| slots.len()).sum();
+    if most * shards.len() * 10 <= total * 11 {
         return None;
     }
     let masters: Vec<(&[u16], f64)> = shards.iter().map(|(_, slots)| (slots.as_slice(), 1.0)).collect();

@@ -52,6 +52,13 @@ fn a_master_without_slots_gets_none() {
 }
 
 #[test]
+fn a_shard_whose_drain_was_interrupted_gets_no_slots_back() {
+    let mut registry = uneven();
+    apply_ok(&mut registry, Change::SetDrained { shard: shard_id(3), is_drained: true });
+    assert_eq!(next_migration(&registry).map(|(_, to)| to), Some(shard_id(2)));
+}
+
+#[test]
 fn no_slots_move_to_a_shard_with_fewer_copies_or_fewer_machines() {
     // Master 1 has far too many slots. The nodes 4, 5 and 6 are the replicas of the masters 1, 2 and 3.
     let mut registry = cluster(3, 1);
