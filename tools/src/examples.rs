@@ -63,7 +63,13 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ),
     ("cluster remove", &["cluster remove 10.0.0.4:7000 --node 10.0.0.1:7000"]),
     ("cluster shrink", &["cluster shrink 10.0.0.1:7000 10.0.0.2:7000 10.0.0.3:7000"]),
-    ("cluster drain", &["cluster drain 10.0.0.4:7000 --node 10.0.0.1:7000"]),
+    (
+        "cluster drain",
+        &[
+            "cluster drain 10.0.0.4:7000 --node 10.0.0.1:7000",
+            "cluster drain --undo db4:7000 --node db1:7000",
+        ],
+    ),
     ("cluster check-restart", &["cluster check-restart db1:7000 db2:7000 db3:7000"]),
     ("upgrade", &["upgrade finish --node 10.0.0.1:7000"]),
     ("upgrade finish", &["upgrade finish --node 10.0.0.1:7000"]),

@@ -24,6 +24,8 @@ pub const KEY_EXISTS: &str = "BUSYKEY Target key";
 pub const NOT_EMPTY: &str = "is not empty";
 /// A node cannot become a standby, because it is the target of an import.
 pub const IMPORT_TARGET: &str = "holdfast import";
+/// The registry rejects a change of a shard while that shard changes its master.
+pub const ELECTION_UNDER_WAY: &str = "An election or handover is under way";
 /// The server does not know the command.
 pub const UNKNOWN_COMMAND: &str = "unknown command";
 /// The server does not run in cluster mode.

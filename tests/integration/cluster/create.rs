@@ -38,6 +38,19 @@ fn an_interrupted_run_is_completed_and_a_cluster_is_never_changed() {
 }
 
 #[test]
+fn a_run_is_completed_although_a_planned_master_has_handed_over() {
+    let cluster = ClusterUnderTest::lone_nodes(SUITE, "handed-over", 2, &[]);
+    assert!(cluster.ask(0, &["CLUSTER", "MEET", "127.0.0.1", &cluster.nodes[1].port.to_string()]).is_ok());
+    for command in [format!("CLUSTER REPLICATE {}", cluster.id(0)), "CLUSTER FAILOVER".to_owned()] {
+        cluster
+            .wait_until(&command, TIMEOUT, || Some(cluster.nodes[1].say(&command)).filter(|it| it != "OK"));
+    }
+    cluster.wait_until_master(1);
+    let text = tool(&format!("cluster create {}", cluster.addresses().join(" "))).unwrap();
+    assert!(text.contains(&format!("slots 0-16383: master {}", cluster.addresses()[1])), "{text}");
+}
+
+#[test]
 fn a_node_with_keys_is_refused_before_anything_changes() {
     let cluster = ClusterUnderTest::lone_nodes(SUITE, "keys", 2, &["--cluster-require-full-coverage", "no"]);
     assert!(cluster.ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "8191"]).is_ok());

@@ -1,6 +1,6 @@
 //! holdfast's own commands move no slots to a shard with fewer copies, unless the operator forces them.
 
-use holdfast_harness::cluster::ClusterUnderTest;
+use holdfast_harness::cluster::{ClusterUnderTest, slot_of};
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use super::migrations::{begin_migration, move_slots, newest_migration, slot_count};
@@ -93,6 +93,16 @@ fn whole_shards_join_and_leave_and_a_drained_shard_gets_no_slots_meanwhile() {
     assert_has(&run(&add_second).unwrap(), &["8192 slots were moved"]);
     assert_has(&run(&add_second).unwrap(), &["is a replica already", "no slots have to move"]);
     run(&format!("drain {second}")).unwrap();
+    // Nothing gives the drained shard slots, until the operator takes it back.
+    assert_has(&run("rebalance").unwrap(), &["no slots have to move"]);
+    assert_has(&run(&add_second).unwrap_err(), &["is drained", "--undo"]);
+    assert_has(&run(&format!("drain {first}")).unwrap_err(), &["no shard is left"]);
+    let by_hand = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 9 NODE {}", cluster.id(2));
+    assert_has(&cluster.nodes[0].say(&by_hand), &["is drained"]);
+    assert_has(&tool(&format!("status --node {first}")).unwrap_or_else(|text| text), &[" drained "]);
+    run(&format!("drain --undo {second_replica}")).unwrap();
+    assert_has(&run("rebalance --dry-run").unwrap(), &["8192 slots would be moved"]);
+    run(&format!("drain {second_replica}")).unwrap();
     run(&format!("add {third} --with-replica {third_replica}")).unwrap();
     assert_eq!([0, 2, 4].map(|node| slot_count(&cluster, node)), [8192, 0, 8192]);
 
@@ -102,6 +112,23 @@ fn whole_shards_join_and_leave_and_a_drained_shard_gets_no_slots_meanwhile() {
     assert_eq!([0, 2].map(|node| slot_count(&cluster, node)), [16_384, 0]);
     run(&format!("remove --shard {second}")).unwrap();
     assert_eq!(cluster.ask(0, &["CLUSTER", "NODES"]).text().lines().count(), 2);
+    wait_for("the same command to find nothing left to do", TIMEOUT, || {
+        run(&format!("remove --shard {second}")).err()
+    });
+    assert_has(&run("remove --shard 127.0.0.1:1").unwrap_err(), &["is not a member"]);
     assert_eq!(cluster.ask(0, &["GET", "key"]).text(), "kept");
     assert_has(&run(&format!("remove --shard {first}")).unwrap_err(), &["no node of another shard"]);
+}
+
+#[test]
+fn a_new_master_gets_half_of_the_bytes_although_they_are_all_in_low_slots() {
+    let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "bytes", 0, &[]);
+    let [old, new] = &["a", "b"].map(|machine| start_on(&mut cluster, machine));
+    tool(&format!("cluster create {old} --replicas 0")).unwrap();
+    let keys = (0..).map(|number| format!("large:{number}")).filter(|key| slot_of(key) < 4000);
+    keys.take(8).for_each(|key| _ = cluster.ask(0, &["SETRANGE", &key, "1000000", "x"]).integer());
+    assert_has(&tool(&format!("cluster add {new} --node {old}")).unwrap(), &["MiB → ", "were moved, with "]);
+    assert_eq!([0, 1].map(|node| cluster.ask(node, &["DBSIZE"]).integer()), [4, 4]);
+    assert_eq!(slot_count(&cluster, 1), 8192);
+    assert_has(&tool(&format!("cluster rebalance --node {old}")).unwrap(), &["no slots have to move"]);
 }

@@ -74,6 +74,7 @@ const SENDERS: &[(&str, &str)] = &[
     ("KEY_EXISTS", "server/src/partitioned/part.rs"),
     ("NOT_EMPTY", "server/src/follow/target.rs"),
     ("IMPORT_TARGET", "server/src/follow/standby/target.rs"),
+    ("ELECTION_UNDER_WAY", "replication/cluster/src/registry/change.rs"),
     ("UNKNOWN_COMMAND", "server/protocol/src/command_table/errors.rs"),
     ("CLUSTER_DISABLED", "server/protocol/src/command_table/errors.rs"),
     ("NO_PASSWORD", "server/src/node/permission.rs"),

@@ -22,7 +22,8 @@ pub(crate) fn is_passing(error: &ServerError) -> bool {
     passes(&error.into())
 }
 
-fn passes(failure: &Failure) -> bool {
+/// As [`is_passing`], for any failure of a request.
+pub(crate) fn passes(failure: &Failure) -> bool {
     match failure {
         // A standby, a superseded node and the target of an import keep rejecting writes until an operator
         // acts, so retrying does not help.

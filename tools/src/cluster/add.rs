@@ -10,8 +10,9 @@ use clap::Args;
 use holdfast_ids::Cause;
 use holdfast_server::health::placement::master_for;
 
-use super::balance::{CopiesOption, Goal, POLL_INTERVAL, Plan, copy_functions};
-use super::forming::retry;
+use super::balance::{CopiesOption, Goal, Plan, copy_functions};
+use super::migration::{POLL_INTERVAL, wait_for_migrations};
+use super::task::{Task, check_no_takeover, master_of, members_of};
 use crate::client::errors::Failure;
 use crate::client::login::Login;
 use crate::client::named_node::NamedNode;
@@ -51,28 +52,37 @@ pub struct AddArguments {
 /// As [`super::balance::rebalance`], and when the node does not join.
 pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     let AddArguments { cluster, node, replica, replica_of, with_replica, copies } = arguments;
+    // These checks come before the retries, because a node that does not answer now may be a typing error.
     if !with_replica.is_empty() {
         check_new_shard(cluster, node, with_replica)?;
     }
-    let role = match replica_of {
-        Some(master) => Role::ReplicaOf(master),
+    connect_to_new(node, &cluster.login)?;
+    let mut task = Task::begin(cluster, out)?;
+    let named_member = replica_of.as_ref().map(|address| id_at(&task, address)).transpose()?;
+    let role = match &named_member {
+        Some(id) => Role::ReplicaOf(id),
         None if *replica => Role::Replica,
         None => Role::Default,
     };
-    let Some(id) = join(cluster, node, role, out)? else { return Ok(()) };
-    let master =
-        if with_replica.is_empty() { id } else { join_replicas(cluster, id, node, with_replica, out)? };
-    let plan = Plan::for_cluster(cluster, Goal::Fill(&master))?;
-    match copies.shortfall(cluster, &plan.routes())? {
-        None => plan.carry_out(cluster, *copies, out),
-        Some(shortfall) if with_replica.is_empty() => Ok(writeln!(
-            out,
-            "no slots were moved yet: {shortfall}\nThen move the slots: holdfast cluster rebalance"
-        )?),
-        Some(shortfall) => {
-            bail!("the shard was added, but no slots were moved: {shortfall}\nThen run this command again")
-        }
+    let Some(id) = task.run(|task| join(&task.cluster, node, role, task.out))? else { return Ok(()) };
+    for replica in with_replica {
+        task.run(|task| join(&task.cluster, replica, Role::InNewShard(&id), task.out))?;
     }
+    task.run(|task| {
+        wait_for_migrations(task)?;
+        let plan = Plan::for_cluster(&task.cluster, Goal::Fill(&id))?;
+        match copies.shortfall(&task.cluster, &plan.routes())? {
+            None => plan.print(task.out).and_then(|()| plan.carry_out(task, *copies)),
+            Some(shortfall) if with_replica.is_empty() => Ok(writeln!(
+                task.out,
+                "no slots were moved yet: {shortfall}\nThen move the slots: holdfast cluster rebalance"
+            )?),
+            Some(shortfall) => bail!(
+                "the shard was added, but it does not have its share of the slots: {shortfall}\nThen run this \
+                 command again"
+            ),
+        }
+    })
 }
 
 /// The role that the operator has chosen for a new node.
@@ -82,9 +92,10 @@ enum Role<'a> {
     Default,
     /// A replica of the master that needs one most.
     Replica,
-    /// A replica of the master at this address.
+    /// A replica in the shard of the member with this id.
     ReplicaOf(&'a str),
-    /// A replica of the master at this address, which gets its slots from the same command.
+    /// A member of the shard of the node with this id. That shard gets its slots from the same command. After
+    /// a failover in that shard, the member may be the master.
     InNewShard(&'a str),
 }
 
@@ -110,34 +121,17 @@ fn check_new_shard(cluster: &NamedNode, master: &str, replicas: &[String]) -> Re
     Ok(())
 }
 
-/// Adds the replicas of a new shard, whose first node has this id and address. Returns the id of the shard's
-/// master. That is one of `replicas` if the command is run again after a failover in the new shard.
-fn join_replicas(
-    cluster: &NamedNode,
-    id: String,
-    address: &str,
-    replicas: &[String],
-    out: &mut dyn Write,
-) -> Result<String> {
-    let lines = cluster.connect()?.cluster_nodes()?;
-    let successor = lines.iter().find(|line| line.id == id).and_then(|line| line.master.as_ref());
-    let successor = lines.iter().find(|line| Some(&line.id) == successor);
-    let named_successor = successor.and_then(|line| Some((line, replicas.iter().find(|it| line.is_at(it))?)));
-    let (id, address) =
-        named_successor.map_or((id, address), |(line, named)| (line.id.clone(), named.as_str()));
-    for replica in replicas.iter().filter(|replica| *replica != address) {
-        join(cluster, replica, Role::InNewShard(address), out)?;
-    }
-    Ok(id)
+fn connect_to_new(node: &str, login: &Login) -> Result<NodeClient> {
+    let (host, port) = parse_address(node)?;
+    NodeClient::connect(&host, port, login).context(
+        "the new node must be running, and must have the same login in its own configuration (requirepass, or a `user` line)",
+    )
 }
 
-/// Makes a node a member, unless it is one already. Returns the node's id if it is the master of a shard.
+/// Makes a node a member, unless it is one already. Returns the node's id if its shard is to get slots.
 fn join(cluster: &NamedNode, node: &str, role: Role<'_>, out: &mut dyn Write) -> Result<Option<String>> {
     let is_replica = !matches!(role, Role::Default);
-    let (host, port) = parse_address(node)?;
-    let mut new = NodeClient::connect(&host, port, &cluster.login).context(
-        "the new node must be running, and must have the same login in its own configuration (requirepass, or a `user` line)",
-    )?;
+    let mut new = connect_to_new(node, &cluster.login)?;
     new.check_own_port()?;
     let id: String = new.call(&["CLUSTER", "MYID"])?;
     // Use a longer timeout, because the next commands wait for the node's disk and for the metadata group.
@@ -158,14 +152,21 @@ fn join(cluster: &NamedNode, node: &str, role: Role<'_>, out: &mut dyn Write) ->
         !(is_witness && is_replica),
         "{node} has `witness yes`, so it cannot be a replica: leave out --replica"
     );
+    let lines = known.cluster_nodes()?;
     let named_master = match role {
-        Role::ReplicaOf(address) | Role::InNewShard(address) => {
-            Some(master_at(&mut known, address, &cluster.login)?)
+        Role::ReplicaOf(member) | Role::InNewShard(member) => {
+            let master = master_of(&lines, member)?;
+            ensure!(
+                !(is_replica_set && master.slots.is_empty()),
+                "{} is not a master of this cluster. Nothing was changed. `holdfast status` lists the masters",
+                master.address()
+            );
+            check_no_takeover(&lines, master)?;
+            Some(master.id.clone())
         }
         Role::Default | Role::Replica => None,
     };
     if is_replica_set {
-        let lines = known.cluster_nodes()?;
         let master = lines.iter().find(|line| !line.slots.is_empty()).with_context(|| {
             format!(
                 "{} is not a member of a formed replica set. Nothing was changed. Name a member of an \
@@ -173,6 +174,9 @@ fn join(cluster: &NamedNode, node: &str, role: Role<'_>, out: &mut dyn Write) ->
                 known.address
             )
         })?;
+        if !is_witness {
+            check_no_takeover(&lines, master)?;
+        }
         ensure!(
             is_witness || !master.has("fail"),
             "the master {} has failed, so there is nothing to copy from. Nothing was changed. `holdfast status` says what to do",
@@ -235,8 +239,17 @@ fn join(cluster: &NamedNode, node: &str, role: Role<'_>, out: &mut dyn Write) ->
     if is_replica || is_replica_set {
         // If this command is repeated, it must not move the node away from its current master, which may have
         // no other replica.
-        let own = new.cluster_nodes()?.into_iter().find(|line| line.id == id);
-        if let Some(present) = own.and_then(|line| line.master).filter(|_| has_joined) {
+        let own = lines.iter().find(|line| line.id == id);
+        // The node may have taken over from its master since an earlier attempt.
+        let has_taken_over = |own: &NodeLine| match &named_master {
+            Some(named) => *named == own.id,
+            None => !own.slots.is_empty() && members_of(&lines, own).count() > 1,
+        };
+        if has_joined && own.is_some_and(has_taken_over) {
+            writeln!(out, "{node} is a member already, and is the master now")?;
+            return Ok(None);
+        }
+        if let Some(present) = own.and_then(|line| line.master.clone()).filter(|_| has_joined) {
             ensure!(
                 named_master.is_none_or(|named| named == present),
                 "{node} is a replica of another master. Nothing was changed. To give that replica a \
@@ -259,13 +272,16 @@ fn join(cluster: &NamedNode, node: &str, role: Role<'_>, out: &mut dyn Write) ->
     Ok(Some(id))
 }
 
-/// The id of the master at this address.
-fn master_at(known: &mut NodeClient, address: &str, login: &Login) -> Result<String> {
-    let id: String = NodeClient::at(address, login)?.call(&["CLUSTER", "MYID"])?;
-    let is_replica_set = known.replica_set()?.is_some();
-    let is_master = |line: &NodeLine| line.master.is_none() && !(is_replica_set && line.slots.is_empty());
+/// The id of a member of the shard that has a node at this address. That node need not be running if the
+/// cluster knows it by this address.
+fn id_at(task: &Task<'_>, address: &str) -> Result<String> {
+    let lines = task.lines()?;
+    if let Ok(master) = master_of(&lines, address) {
+        return Ok(master.id.clone());
+    }
+    let id: String = NodeClient::at(address, &task.cluster.login)?.call(&["CLUSTER", "MYID"])?;
     ensure!(
-        known.cluster_nodes()?.iter().any(|line| line.id == id && is_master(line)),
+        lines.iter().any(|line| line.id == id),
         "{address} is not a master of this cluster. Nothing was changed. `holdfast status` lists the masters"
     );
     Ok(id)
@@ -287,15 +303,15 @@ fn follow_a_master(
     new.call::<()>(&["CLUSTER", "REPLICATE", &master.id])?;
     // Wait until the node named on the command line knows about the new replica. The operator's next command
     // will ask that node, which must not mistake the replica for an empty master.
-    retry(JOIN_TIMEOUT, || {
+    let is_known = wait_until(JOIN_TIMEOUT, POLL_INTERVAL, || {
         let lines = cluster.connect()?.cluster_nodes()?;
-        ensure!(
-            lines.iter().any(|line| line.id == id && line.master.is_some()),
-            "{} is a replica, but not all nodes know that yet: check with holdfast status",
-            new.address
-        );
-        Ok(())
+        Ok(master_of(&lines, id)?.id == master_of(&lines, &master.id)?.id)
     })?;
+    ensure!(
+        is_known,
+        "{} is a replica, but not all nodes know that yet: check with holdfast status",
+        new.address
+    );
     writeln!(
         out,
         "{} is a replica of {} now; it copies its data from that master",

@@ -1,20 +1,23 @@
-//! `holdfast cluster rebalance` and `drain`: migrate slots from masters with too many to masters with
-//! too few, while all of them serve. Without `--force`, no slots move to a shard with fewer copies.
+//! `holdfast cluster rebalance`: migrates slots from masters with too much data to masters with too little,
+//! while all of them serve. Without `--force`, no slots move to a shard with fewer copies.
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use holdfast_cluster::slots::slot_plan::{self, PlannedMigration};
+use holdfast_cluster::slots::slot_plan::PlannedMigration;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::copies::{Route, Shortfall, find_shortfall};
-use crate::archives::{Position, bring_up_to_date};
+use super::migration::{move_slots, wait_for_migrations};
+use super::shares;
+use super::task::{Task, check_answers, master_of};
+use crate::client::errors::Failure;
+use crate::client::login::Login;
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine};
-use crate::wait::{NO_TIMEOUT, wait_until};
+use crate::print::human_bytes;
 
 /// Number of slots that one CLUSTER MIGRATESLOTS command moves. The progress bar advances after each command.
 const SLOTS_AT_ONCE: usize = 1024;
@@ -22,16 +25,14 @@ const SLOTS_AT_ONCE: usize = 1024;
 const SLOTS_PER_LETTER: usize = 256;
 /// Number of slots of a cluster.
 const SLOTS: usize = holdfast_ids::SLOT_COUNT as usize;
-/// Time between two polls of a migration.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Arguments of `holdfast cluster rebalance`.
 #[derive(Args)]
 pub struct RebalanceArguments {
     #[command(flatten)]
     cluster: NamedNode,
-    /// Weight of a master: one with weight 2 gets twice as many slots as the others, which have weight 1;
-    /// one with weight 0 gets none
+    /// Weight of this member's shard: one with weight 2 gets twice as much data as the others, which have
+    /// weight 1; one with weight 0 gets no slots
     #[arg(long, value_name = "HOST:PORT=WEIGHT", value_parser = weight)]
     weight: Vec<(String, f64)>,
     /// Only show what would be moved
@@ -52,20 +53,8 @@ pub(super) struct CopiesOption {
 impl CopiesOption {
     /// Calls [`find_shortfall`], unless the operator has accepted fewer copies with `--force`.
     pub(super) fn shortfall(self, cluster: &NamedNode, routes: &[Route<'_>]) -> Result<Option<Shortfall>> {
-        if self.force { Ok(None) } else { find_shortfall(cluster, routes) }
+        if self.force || routes.is_empty() { Ok(None) } else { find_shortfall(cluster, routes) }
     }
-}
-
-/// Arguments of `holdfast cluster drain`.
-#[derive(Args)]
-pub struct DrainArguments {
-    #[command(flatten)]
-    cluster: NamedNode,
-    /// The master that gives all its slots to the others
-    #[arg(value_name = "HOST:PORT")]
-    node: String,
-    #[command(flatten)]
-    copies: CopiesOption,
 }
 
 fn weight(text: &str) -> Result<(String, f64), String> {
@@ -88,18 +77,33 @@ impl Master {
     }
 }
 
-/// Spreads the slots over the masters by their weights.
+/// Spreads the data over the masters by their weights.
 ///
 /// # Errors
 /// When a node does not answer, slots would have fewer copies, or a migration fails. Slots that were migrated
 /// before stay where they are.
 pub fn rebalance(arguments: &RebalanceArguments, out: &mut dyn Write) -> Result<()> {
     let RebalanceArguments { cluster, weight, dry_run, copies } = arguments;
-    let plan = Plan::for_cluster(cluster, Goal::Weights(weight))?;
+    check_sharded(cluster)?;
     if *dry_run {
-        return plan.show(cluster, *copies, out);
+        return Plan::for_cluster(cluster, Goal::Weights(weight))?.show(cluster, *copies, out);
     }
-    plan.carry_out(cluster, *copies, out)
+    Task::begin(cluster, out)?.run(|task| {
+        wait_for_migrations(task)?;
+        let plan = Plan::for_cluster(&task.cluster, Goal::Weights(weight))?;
+        plan.check(task, *copies)?;
+        plan.carry_out(task, *copies)
+    })
+}
+
+/// Refuses a replica set.
+pub(super) fn check_sharded(cluster: &NamedNode) -> Result<()> {
+    let mut known = cluster.connect()?;
+    let Some(name) = known.replica_set()? else { return Ok(()) };
+    bail!(
+        "{} is a member of replica set {name}, whose master has all slots: there is nothing to move",
+        known.address
+    )
 }
 
 /// Gives `target` the libraries of functions that `source` has.
@@ -111,84 +115,40 @@ pub(super) fn copy_functions(source: &mut NodeClient, target: &mut NodeClient) -
     target.call_with(&["FUNCTION", "RESTORE"], &[&functions, b"REPLACE"])
 }
 
-/// Migrates all slots of a master to the others.
-///
-/// # Errors
-/// As [`rebalance`].
-pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
-    let DrainArguments { cluster, node, copies } = arguments;
-    drain_master(cluster, node, *copies, out)?;
-    Ok(writeln!(
-        out,
-        "{node} has no slots any more: remove its shard with `holdfast cluster remove --shard {node}`"
-    )?)
-}
-
-/// Migrates all slots of the master at the address `node` to the others, and waits until the archive has
-/// that master's last writes.
-pub(super) fn drain_master(
-    cluster: &NamedNode,
-    node: &str,
-    copies: CopiesOption,
-    out: &mut dyn Write,
-) -> Result<()> {
-    // A plan would also even out the other masters, which nobody has asked for if this one is empty already.
-    let is_drained = |line: &NodeLine| line.is_at(node) && line.master.is_none() && line.slots.is_empty();
-    let mut known = cluster.connect()?;
-    if known.replica_set()?.is_some() || !known.cluster_nodes()?.iter().any(is_drained) {
-        Plan::for_cluster(cluster, Goal::Drain(node))?.carry_out(cluster, copies, out)?;
-    }
-    let lines = cluster.connect()?.cluster_nodes()?;
-    if let Some(line) = lines.iter().find(|line| line.id.starts_with(node) || line.is_at(node))
-        && let Ok(mut drained) = NodeClient::connect(&line.host, line.port, &cluster.login)
-        && let Ok(position) = Position::ask(&mut drained, "POSITION")
-        && !position.text("url").is_empty()
-        && position.number("leads") == 1
-        && let Some(trouble) = bring_up_to_date(&mut [drained], position.text("url")).pop()
-    {
-        anyhow::bail!(
-            "{node} has no slots any more, but the archive lacks its last writes, so do not remove the \
-             node yet: {trouble}"
-        );
-    }
-    Ok(())
-}
-
-/// Decides the weights of the masters. A master without slots may have been drained in order to be removed,
-/// so `add` and `drain` give it none.
+/// Decides the weights of the masters. A drained shard always has weight 0. A shard without slots may still
+/// be waiting for its replicas, so `add` and `drain` give it none. Shards are named by any of their members.
 #[derive(Clone, Copy)]
 pub(super) enum Goal<'a> {
-    /// The masters at these addresses have these weights, and all other masters have weight 1.
+    /// These shards have these weights, and all other shards have weight 1.
     Weights(&'a [(String, f64)]),
-    /// The master with this id gets its share from the masters that have slots.
+    /// This shard gets its share from the shards that have slots.
     Fill(&'a str),
-    /// The master at this address gives its slots to the other masters that have slots. If there are none, it
-    /// gives them to the masters without slots.
+    /// This shard gives its slots to the other shards that have slots. If there are none, it gives them to
+    /// the shards without slots.
     Drain(&'a str),
 }
 
 /// The migrations after which each master has its share.
 pub(super) struct Plan {
     masters: Vec<Master>,
+    /// The bytes of each slot, or `None` if a master is too old to report them.
+    sizes: Option<Vec<u64>>,
     migrations: Vec<PlannedMigration>,
 }
 
 impl Plan {
     pub(super) fn for_cluster(cluster: &NamedNode, goal: Goal<'_>) -> Result<Self> {
-        let mut known = cluster.connect()?;
-        if let Some(name) = known.replica_set()? {
-            bail!(
-                "{} is a member of replica set {name}, whose master has all slots: there is nothing to move",
-                known.address
-            );
-        }
-        let mut masters = match goal {
-            Goal::Weights(weights) => masters(&mut known, weights)?,
-            Goal::Fill(_) => masters(&mut known, &[])?,
-            Goal::Drain(address) => masters(&mut known, &[(address.to_owned(), 0.0)])?,
-        };
-        leave_out_empty_masters(&mut masters, goal);
-        Ok(Self { migrations: plan(&masters), masters })
+        let lines = cluster.connect()?.cluster_nodes()?;
+        let masters = masters(&lines, goal)?;
+        masters.iter().try_for_each(|master| check_answers(&lines, &master.node))?;
+        let sizes = measure(&masters, &cluster.login)?;
+        Ok(Self::new(masters, sizes))
+    }
+
+    fn new(masters: Vec<Master>, sizes: Option<Vec<u64>>) -> Self {
+        let owners = Vec::from_iter(masters.iter().map(|master| (master.slots.as_slice(), master.weight)));
+        let migrations = shares::plan(&owners, sizes.as_deref().unwrap_or(&vec![0; SLOTS]));
+        Self { masters, sizes, migrations }
     }
 
     /// The source master and the target master of each migration.
@@ -197,56 +157,99 @@ impl Plan {
         self.migrations.iter().map(|one| Route { from: node(one.from), to: node(one.to) }).collect()
     }
 
-    /// Prints the owners of the slots before and after the migrations. Returns how many slots move, if any.
-    fn print(&self, out: &mut dyn Write) -> Result<Option<usize>> {
-        print_distribution(&self.masters, &after(&self.masters, &self.migrations), out)?;
-        let count: usize = self.migrations.iter().map(|one| one.slots.len()).sum();
-        if count == 0 {
-            writeln!(out, "no slots have to move")?;
+    fn moving_slots(&self) -> impl Iterator<Item = usize> {
+        self.migrations.iter().flat_map(|one| &one.slots).map(|slot| usize::from(*slot))
+    }
+
+    /// The memory of these slots, for display.
+    fn bytes_of(&self, slots: impl Iterator<Item = usize>) -> Option<String> {
+        self.sizes.as_ref().map(|sizes| human_bytes(slots.map(|slot| sizes[slot]).sum()))
+    }
+
+    /// The line that says how much moves. `verb` is "were" or "would be".
+    fn summary(&self, verb: &str) -> String {
+        let bytes = self.bytes_of(self.moving_slots()).map(|bytes| format!(", with {bytes}"));
+        match self.moving_slots().count() {
+            0 => "no slots have to move".to_owned(),
+            count => format!("{count} slots {verb} moved{}", bytes.unwrap_or_default()),
         }
-        Ok((count > 0).then_some(count))
     }
 
-    /// Prints what [`Self::carry_out`] would do, and fails if it would refuse.
+    /// Prints what [`Self::carry_out`] would do, and fails if [`Self::check`] would refuse.
     fn show(&self, cluster: &NamedNode, copies: CopiesOption, out: &mut dyn Write) -> Result<()> {
-        let Some(count) = self.print(out)? else { return Ok(()) };
+        self.print(out)?;
         check_copies(cluster, copies, &self.routes()).context("no slots would be moved")?;
-        Ok(writeln!(out, "{count} slots would be moved")?)
+        Ok(writeln!(out, "{}", self.summary("would be"))?)
     }
 
-    pub(super) fn carry_out(
-        &self,
-        cluster: &NamedNode,
-        copies: CopiesOption,
-        out: &mut dyn Write,
-    ) -> Result<()> {
-        let Some(count) = self.print(out)? else { return Ok(()) };
-        let routes = self.routes();
-        check_copies(cluster, copies, &routes).context("no slots were moved")?;
+    /// Prints the plan, and refuses it if slots would have fewer copies.
+    pub(super) fn check(&self, task: &mut Task<'_>, copies: CopiesOption) -> Result<()> {
+        self.print(task.out)?;
+        check_copies(&task.cluster, copies, &self.routes()).context("no slots were moved")
+    }
+
+    pub(super) fn carry_out(&self, task: &mut Task<'_>, copies: CopiesOption) -> Result<()> {
         let style = ProgressStyle::with_template("{bar:40} {pos} of {len} slots, {eta} to go {msg}");
-        let bar = ProgressBar::with_draw_target(Some(count as u64), ProgressDrawTarget::stderr())
+        let count = self.moving_slots().count() as u64;
+        let bar = ProgressBar::with_draw_target(Some(count), ProgressDrawTarget::stderr())
             .with_style(style.expect("the template is valid"));
-        for (one, route) in self.migrations.iter().zip(routes) {
+        let login = task.cluster.login.clone();
+        for (one, route) in self.migrations.iter().zip(self.routes()) {
             let Route { from, to } = route;
-            let mut source = NodeClient::connect(&from.host, from.port, &cluster.login)?;
+            let mut source = NodeClient::connect(&from.host, from.port, &login)?;
             // Clients load functions only into masters with slots, so a new master may lack some.
             if to.slots.is_empty() {
-                copy_functions(&mut source, &mut NodeClient::connect(&to.host, to.port, &cluster.login)?)?;
+                copy_functions(&mut source, &mut NodeClient::connect(&to.host, to.port, &login)?)?;
             }
             for slots in one.slots.chunks(SLOTS_AT_ONCE) {
                 bar.set_message(format!("({} → {})", from.address(), to.address()));
                 // Check the number of copies again, because the target may have lost a replica while the
                 // earlier slots moved.
-                check_copies(cluster, copies, &[route])
+                check_copies(&task.cluster, copies, &[route])
                     .and_then(|()| move_slots(&mut source, &to.id, slots))
                     .with_context(|| {
                         format!("cannot move slots from {} to {}", from.address(), to.address())
                     })?;
+                task.note_progress();
                 bar.inc(slots.len() as u64);
             }
         }
         bar.finish_and_clear();
-        Ok(writeln!(out, "{count} slots were moved")?)
+        Ok(writeln!(task.out, "{}", self.summary("were"))?)
+    }
+
+    /// The owner of each slot before and after the migrations, as an index in the list of masters.
+    fn owners(&self) -> [Vec<Option<usize>>; 2] {
+        let mut owners = vec![None; SLOTS];
+        for (index, master) in self.masters.iter().enumerate() {
+            master.slots.iter().for_each(|slot| owners[usize::from(*slot)] = Some(index));
+        }
+        let before = owners.clone();
+        for PlannedMigration { to, slots, .. } in &self.migrations {
+            slots.iter().for_each(|slot| owners[usize::from(*slot)] = Some(*to));
+        }
+        [before, owners]
+    }
+
+    /// Prints the owners of the slots before and after the migrations, and each master's slots and bytes.
+    pub(super) fn print(&self, out: &mut dyn Write) -> Result<()> {
+        let [before, after] = &self.owners();
+        writeln!(out, "now    {}\nthen   {}", drawing(before), drawing(after))?;
+        let change = |now: &str, then: &str| if now == then { String::new() } else { format!(" → {then}") };
+        for (index, master) in self.masters.iter().enumerate() {
+            let [now, then] = [before, after]
+                .map(|owners| Vec::from_iter((0..SLOTS).filter(|slot| owners[*slot] == Some(index))));
+            let slots =
+                format!("{} slots{}", now.len(), change(&now.len().to_string(), &then.len().to_string()));
+            let bytes = self.bytes_of(now.into_iter()).zip(self.bytes_of(then.into_iter()));
+            let bytes =
+                bytes.map(|(now, then)| format!(", {now}{}", change(&now, &then))).unwrap_or_default();
+            writeln!(out, "{}      {:<21} {slots}{bytes}", letter(index), master.address())?;
+        }
+        if self.sizes.is_none() {
+            writeln!(out, "this plan counts slots and not bytes, because a master runs holdfast 1.0")?;
+        }
+        Ok(())
     }
 }
 
@@ -256,87 +259,61 @@ fn check_copies(cluster: &NamedNode, copies: CopiesOption, routes: &[Route<'_>])
     bail!("{shortfall}\nTo accept fewer copies, add --force")
 }
 
-/// Migrates slots, and waits until the target has them.
-fn move_slots(source: &mut NodeClient, to: &str, slots: &[u16]) -> Result<()> {
-    let ranges = ranges(slots);
-    let mut args = vec!["CLUSTER".to_owned(), "MIGRATESLOTS".to_owned(), "SLOTSRANGE".to_owned()];
-    args.extend(ranges.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]));
-    args.extend(["NODE".to_owned(), to.to_owned()]);
-    source.call::<()>(&args.iter().map(String::as_str).collect::<Vec<_>>())?;
-    let shown = ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect::<Vec<_>>().join(" ");
-    wait_until(NO_TIMEOUT, POLL_INTERVAL, || {
-        let migrations: Vec<BTreeMap<String, String>> = source.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?;
-        // The node lists its newest migration first.
-        let is_this =
-            |one: &&BTreeMap<String, String>| one["slot_ranges"] == shown && one["target_node"] == to;
-        let this =
-            migrations.iter().find(is_this).context("the node does not know about the migration any more")?;
-        match this["state"].as_str() {
-            "failed" => bail!("{}", this["message"]),
-            "cancelled" => bail!("the migration was cancelled"),
-            state => Ok(state == "success"),
-        }
-    })
-    .map(drop)
+/// Asks each master for the bytes of its slots. Returns `None` if a master is too old to report them.
+fn measure(masters: &[Master], login: &Login) -> Result<Option<Vec<u64>>> {
+    let mut sizes = vec![0; SLOTS];
+    for Master { node, slots, .. } in masters.iter().filter(|master| !master.slots.is_empty()) {
+        let own: Vec<u64> =
+            match NodeClient::connect(&node.host, node.port, login)?.call(&["HF.SHARD", "SIZES"]) {
+                Err(error) if Failure::of(&error).is_unknown_command() => return Ok(None),
+                own => own?,
+            };
+        ensure!(own.len() == SLOTS, "{} has reported the sizes of {} slots", node.address(), own.len());
+        slots.iter().map(|slot| usize::from(*slot)).for_each(|slot| sizes[slot] = own[slot]);
+    }
+    Ok(Some(sizes))
 }
 
-fn masters(known: &mut NodeClient, weights: &[(String, f64)]) -> Result<Vec<Master>> {
-    let nodes = known.cluster_nodes()?;
-    let mut weights: BTreeMap<&str, f64> =
-        weights.iter().map(|(node, weight)| (node.as_str(), *weight)).collect();
-    let mut masters = Vec::new();
-    for node in nodes.into_iter().filter(|node| node.master.is_none()) {
+/// The masters that have slots or are to get some, with the weights that the goal gives them.
+fn masters(lines: &[NodeLine], goal: Goal<'_>) -> Result<Vec<Master>> {
+    let named = match goal {
+        Goal::Weights(weights) => weights.iter().map(|(member, weight)| (member.as_str(), *weight)).collect(),
+        Goal::Fill(member) => vec![(member, 1.0)],
+        Goal::Drain(member) => vec![(member, 0.0)],
+    };
+    let mut weights = BTreeMap::new();
+    for (member, weight) in named {
+        let master = master_of(lines, member)?;
         ensure!(
-            !node.has("fail") && !node.has("fail?"),
-            "{}:{} does not answer the other nodes",
-            node.host,
-            node.port
+            weight == 0.0 || !master.has("drained"),
+            "the shard of {0} is drained, so it gets no slots. To use that shard again, first run holdfast \
+             cluster drain --undo {0}",
+            master.address()
         );
-        let named = weights.keys().copied().find(|address| node.is_at(address));
-        let weight = named.and_then(|address| weights.remove(address)).unwrap_or(1.0);
-        masters.push(Master { slots: node.slot_numbers(), node, weight });
+        weights.insert(&master.id, weight);
     }
-    if let Some(unknown) = weights.keys().next() {
-        bail!("{unknown} is not a master of this cluster; `holdfast status` lists the masters");
-    }
-    ensure!(masters.iter().any(|master| master.weight > 0.0), "at least one master needs a weight above 0");
+    let all = || lines.iter().filter(|line| line.master.is_none());
+    let usual = |line: &NodeLine| if line.has("drained") { 0.0 } else { 1.0 };
+    let is_staying_owner =
+        |line: &NodeLine| !line.slots.is_empty() && *weights.get(&line.id).unwrap_or(&usual(line)) > 0.0;
+    let fills_empty_shards = match goal {
+        Goal::Weights(_) => true,
+        Goal::Fill(_) => false,
+        Goal::Drain(_) => !all().any(is_staying_owner),
+    };
+    let master = |line: &NodeLine| {
+        let unnamed = if line.slots.is_empty() && !fills_empty_shards { 0.0 } else { usual(line) };
+        let weight = weights.get(&line.id).copied().unwrap_or(unnamed);
+        Master { node: line.clone(), slots: line.slot_numbers(), weight }
+    };
+    let mut masters = Vec::from_iter(all().map(master).filter(|it| it.weight > 0.0 || !it.slots.is_empty()));
+    ensure!(
+        masters.iter().any(|master| master.weight > 0.0),
+        "no shard is left to take the slots: at least one shard must have a weight above 0, and must not be \
+         drained. Nothing was changed"
+    );
     masters.sort_by_key(Master::address);
     Ok(masters)
-}
-
-/// Sets the weight of each master without slots to 0, unless the goal needs that master.
-fn leave_out_empty_masters(masters: &mut [Master], goal: Goal<'_>) {
-    let can_owners_take_slots = masters.iter().any(|master| master.weight > 0.0 && !master.slots.is_empty());
-    for master in masters.iter_mut().filter(|master| master.slots.is_empty()) {
-        let is_needed = match goal {
-            Goal::Weights(_) => true,
-            Goal::Fill(id) => master.node.id == id,
-            Goal::Drain(_) => !can_owners_take_slots,
-        };
-        if !is_needed {
-            master.weight = 0.0;
-        }
-    }
-}
-
-/// Plans the smallest number of migrations that gives each master its share of the slots.
-fn plan(masters: &[Master]) -> Vec<PlannedMigration> {
-    let owners: Vec<(&[u16], f64)> =
-        masters.iter().map(|master| (master.slots.as_slice(), master.weight)).collect();
-    slot_plan::plan(&owners)
-}
-
-/// The owner of each slot before and after the migrations, as an index in the list of masters.
-fn after(masters: &[Master], migrations: &[PlannedMigration]) -> [Vec<Option<usize>>; 2] {
-    let mut owners = vec![None; SLOTS];
-    for (index, master) in masters.iter().enumerate() {
-        master.slots.iter().for_each(|slot| owners[usize::from(*slot)] = Some(index));
-    }
-    let before = owners.clone();
-    for PlannedMigration { to, slots, .. } in migrations {
-        slots.iter().for_each(|slot| owners[usize::from(*slot)] = Some(*to));
-    }
-    [before, owners]
 }
 
 fn letter(master: usize) -> char {
@@ -344,109 +321,83 @@ fn letter(master: usize) -> char {
     letters.clone().cycle().nth(master % letters.count()).unwrap_or('?')
 }
 
-/// Prints the slots as rows of letters, before and after the migrations. Each letter represents a block of
-/// slots, and identifies the master that owns most of that block.
-fn print_distribution(
-    masters: &[Master],
-    [before, after]: &[Vec<Option<usize>>; 2],
-    out: &mut dyn Write,
-) -> Result<()> {
-    let row = |owners: &[Option<usize>]| -> String {
-        let most = |part: &[Option<usize>]| {
-            let mut counts: BTreeMap<Option<usize>, usize> = BTreeMap::new();
-            part.iter().for_each(|owner| *counts.entry(*owner).or_default() += 1);
-            counts
-                .into_iter()
-                .max_by_key(|(_, count)| *count)
-                .and_then(|(owner, _)| owner)
-                .map_or('.', letter)
-        };
-        owners.chunks(SLOTS_PER_LETTER).map(most).collect()
+/// Draws the slots as a row of letters. Each letter represents a block of slots, and identifies the master
+/// that owns most of that block.
+fn drawing(owners: &[Option<usize>]) -> String {
+    let most = |part: &[Option<usize>]| {
+        let mut counts: BTreeMap<Option<usize>, usize> = BTreeMap::new();
+        part.iter().for_each(|owner| *counts.entry(*owner).or_default() += 1);
+        counts.into_iter().max_by_key(|(_, count)| *count).and_then(|(owner, _)| owner).map_or('.', letter)
     };
-    writeln!(out, "now    {}\nthen   {}", row(before), row(after))?;
-    let count = |owners: &[Option<usize>], master: usize| {
-        owners.iter().filter(|owner| **owner == Some(master)).count()
-    };
-    for (index, master) in masters.iter().enumerate() {
-        let now = count(before, index);
-        let then = count(after, index);
-        let change = if now == then { String::new() } else { format!(" → {then}") };
-        writeln!(out, "{}      {:<21} {now} slots{change}", letter(index), master.address())?;
-    }
-    Ok(())
-}
-
-/// Merges a sorted list of slots into ranges.
-fn ranges(slots: &[u16]) -> Vec<(u16, u16)> {
-    let mut ranges: Vec<(u16, u16)> = Vec::new();
-    for &slot in slots {
-        match ranges.last_mut() {
-            Some((_, last)) if *last + 1 == slot => *last = slot,
-            _ => ranges.push((slot, slot)),
-        }
-    }
-    ranges
+    owners.chunks(SLOTS_PER_LETTER).map(most).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::nodes::parse_nodes;
 
-    fn master(port: u16, slots: std::ops::Range<u16>, weight: f64) -> Master {
-        let line = format!("{port} 10.0.0.1:{port}@1 master - 0 0 1 connected");
-        Master { node: crate::client::nodes::parse_nodes(&line).remove(0), slots: slots.collect(), weight }
+    /// Masters at `h:1`, `h:2` and so on, with these slots. A `!` in front marks a drained shard. The node
+    /// `h:9` is a replica of the first master.
+    fn lines(slots: &[&str]) -> Vec<NodeLine> {
+        let line = |(slots, port): (&&str, u16)| {
+            let flags = if slots.starts_with('!') { "master,drained" } else { "master" };
+            format!("{port} h:{port}@1 {flags} - 0 0 1 connected {}", slots.trim_start_matches('!'))
+        };
+        let mut all = Vec::from_iter(slots.iter().zip(1..).map(line));
+        all.push("9 h:9@1 slave 1 0 0 1 connected".to_owned());
+        all.iter().flat_map(|line| parse_nodes(line.trim_end())).collect()
     }
 
-    fn shares(masters: &[Master], migrations: &[PlannedMigration]) -> Vec<usize> {
-        let [_, after] = after(masters, migrations);
-        (0..masters.len()).map(|index| after.iter().filter(|owner| **owner == Some(index)).count()).collect()
+    /// The number of slots of each master after the plan.
+    fn counts(slots: &[&str], goal: Goal<'_>) -> Result<Vec<usize>> {
+        let plan = Plan::new(masters(&lines(slots), goal)?, None);
+        let [_, after] = plan.owners();
+        let ports = Vec::from_iter(after.iter().flatten().map(|index| plan.masters[*index].node.port));
+        Ok((1..).take(slots.len()).map(|port| ports.iter().filter(|it| **it == port).count()).collect())
     }
 
     #[test]
     fn a_new_master_gets_its_share_from_all_and_nothing_else_moves() {
-        let three = [master(1, 0..5461, 1.0), master(2, 5461..10_923, 1.0), master(3, 10_923..16_384, 1.0)];
-        assert_eq!(plan(&three), [], "it is even already");
-        let four = three.into_iter().chain([master(4, 0..0, 1.0)]).collect::<Vec<_>>();
-        let migrations = plan(&four);
-        assert_eq!(shares(&four, &migrations), [4096; 4]);
-        assert!(migrations.iter().all(|one| one.to == 3), "{migrations:?}");
-        assert_eq!(migrations.iter().map(|one| one.slots.len()).sum::<usize>(), 4096);
+        let plan = |slots| Plan::new(masters(&lines(slots), Goal::Weights(&[])).unwrap(), None);
+        let four = ["0-5460", "5461-10922", "10923-16383", ""];
+        assert_eq!(plan(&four[..3]).migrations, [], "it is even already");
+        assert_eq!(counts(&four, Goal::Weights(&[])).unwrap(), [4096; 4]);
+        assert_eq!(plan(&four).moving_slots().count(), 4096);
     }
 
     #[test]
     fn a_master_without_slots_gets_some_only_if_the_goal_needs_it() {
-        let shares_for = |goal, mut masters: [Master; 3]| {
-            leave_out_empty_masters(&mut masters, goal);
-            shares(&masters, &plan(&masters))
-        };
-        let two_owners = [master(1, 0..8192, 0.0), master(2, 8192..16_384, 1.0), master(3, 0..0, 1.0)];
-        assert_eq!(shares_for(Goal::Drain("1"), two_owners), [0, 16_384, 0]);
-        let one_owner = |weight| [master(1, 0..16_384, weight), master(2, 0..0, 1.0), master(3, 0..0, 1.0)];
-        assert_eq!(shares_for(Goal::Drain("1"), one_owner(0.0)), [0, 8192, 8192]);
-        assert_eq!(shares_for(Goal::Fill("3"), one_owner(1.0)), [8192, 0, 8192]);
+        assert_eq!(counts(&["0-8191", "8192-16383", ""], Goal::Drain("h:1")).unwrap(), [0, 16_384, 0]);
+        assert_eq!(counts(&["0-16383", "", ""], Goal::Drain("h:1")).unwrap(), [0, 8192, 8192]);
+        assert_eq!(counts(&["0-16383", "", ""], Goal::Fill("h:3")).unwrap(), [8192, 0, 8192]);
     }
 
     #[test]
-    fn a_drained_master_keeps_nothing_and_weights_count() {
-        let masters = [master(1, 0..8192, 0.0), master(2, 8192..16_384, 1.0), master(3, 0..0, 3.0)];
-        assert_eq!(shares(&masters, &plan(&masters)), [0, 4096, 12_288]);
-    }
-
-    #[test]
-    fn the_drawing_shows_the_owners_of_the_slots() {
-        let masters = [master(1, 0..16_384, 1.0), master(2, 0..0, 1.0)];
-        let mut text = Vec::new();
-        print_distribution(&masters, &after(&masters, &plan(&masters)), &mut text).unwrap();
-        let text = String::from_utf8(text).unwrap();
-        let halves = format!("then   {}{}\n", "A".repeat(32), "B".repeat(32));
-        assert!(
-            text.contains(&halves) && text.contains("10.0.0.1:1            16384 slots → 8192"),
-            "{text}"
+    fn weights_count_and_any_member_names_its_shard() {
+        let weights = [("h:9".to_owned(), 0.0), ("h:3".to_owned(), 3.0)];
+        assert_eq!(
+            counts(&["0-8191", "8192-16383", ""], Goal::Weights(&weights)).unwrap(),
+            [0, 4096, 12_288]
         );
     }
 
     #[test]
-    fn slots_are_named_as_ranges() {
-        assert_eq!(ranges(&[1, 2, 3, 7, 9, 10]), [(1, 3), (7, 7), (9, 10)]);
+    fn no_goal_gives_slots_to_a_drained_shard() {
+        assert_eq!(counts(&["0-9999", "!10000-16383", "!"], Goal::Weights(&[])).unwrap(), [16_384, 0, 0]);
+        for goal in [Goal::Drain("h:1"), Goal::Fill("h:2"), Goal::Weights(&[("h:2".to_owned(), 1.0)])] {
+            assert!(counts(&["0-16383", "!"], goal).is_err());
+        }
+    }
+
+    #[test]
+    fn the_plan_shows_the_owners_of_the_slots_and_their_bytes() {
+        let masters = masters(&lines(&["0-16383", ""]), Goal::Weights(&[])).unwrap();
+        let mut text = Vec::new();
+        Plan::new(masters, Some(vec![1024; SLOTS])).print(&mut text).unwrap();
+        let text = String::from_utf8(text).unwrap();
+        let halves = format!("then   {}{}\n", "A".repeat(32), "B".repeat(32));
+        let first = format!("16384 slots → 8192, {} → {}", human_bytes(16 << 20), human_bytes(8 << 20));
+        assert!(text.contains(&halves) && text.contains(&first), "{text}");
     }
 }

@@ -8,14 +8,17 @@ use anyhow::{Result, bail};
 use holdfast_cluster::slots::copies::Copies;
 use holdfast_server::health::report::Node;
 
-use super::forming::retry;
+use super::task::Setback;
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::NodeLine;
 use crate::status;
+use crate::wait::wait_until;
 
 /// How long to wait for replicas of the target that are not in sync, for example because they were just
 /// added.
 const IN_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time between two checks. Each check asks every node.
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// The masters between which slots are to move.
 #[derive(Clone, Copy)]
@@ -70,15 +73,13 @@ impl fmt::Display for Shortfall {
 /// # Errors
 /// When the named node does not answer, or one of the masters has lost its role.
 pub(super) fn find_shortfall(cluster: &NamedNode, routes: &[Route<'_>]) -> Result<Option<Shortfall>> {
-    let look = || {
+    let mut found = None;
+    wait_until(IN_SYNC_TIMEOUT, PAUSE, || {
         let nodes = status::ask(&cluster.host, cluster.port, &cluster.login)?.nodes;
-        routes.iter().find_map(|route| shortfall(&nodes, *route).transpose()).transpose()
-    };
-    let settled = retry(IN_SYNC_TIMEOUT, || match look()? {
-        Some(found) if found.cause == Cause::MemberNotWell => bail!("{found}"),
-        found => Ok(found),
-    });
-    settled.or_else(|_| look())
+        found = routes.iter().find_map(|route| shortfall(&nodes, *route).transpose()).transpose()?;
+        Ok(found.as_ref().is_none_or(|found| found.cause != Cause::MemberNotWell))
+    })?;
+    Ok(found)
 }
 
 /// Compares the number of copies at the source and at the target of a migration. All members of the source
@@ -89,7 +90,7 @@ fn shortfall(nodes: &[Node], Route { from, to }: Route<'_>) -> Result<Option<Sho
         let is_member = |node: &&Node| *node.master.as_ref().unwrap_or(&node.id) == master.id;
         let members = Vec::from_iter(nodes.iter().filter(is_member));
         if members.is_empty() {
-            bail!("{} is no longer a master. Run this command again", master.address());
+            bail!(Setback::Changing(format!("{} is no longer a master", master.address())));
         }
         Ok(members)
     };

@@ -1,21 +1,29 @@
 //! `holdfast cluster create`: forms a cluster from empty nodes. The slots are assigned last. So a cluster in
 //! which every slot has a master is finished, and is left alone. In any other state, the same command
-//! completes the setup, so a container may run it at every start.
+//! completes the setup, so a container may run it at every start. The command does the same by itself when a
+//! node restarts while the command is running.
 
 use std::io::Write;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_ids::SLOT_COUNT;
 use holdfast_server::health::summary;
 
 use super::create_replica_set;
 use super::forming::{
-    NodeToJoin, check_distinct, check_no_strangers, check_none_waits, form, retry, share, wait_until_safe,
+    NodeToJoin, check_distinct, check_no_strangers, check_none_waits, form, present_master, retry, share,
+    wait_until_safe,
 };
+use super::task::{FAILOVER_TIMEOUT, is_transient};
 use crate::client::login::Login;
 use crate::client::nodes::{NodeLine, parse_address};
+
+/// How often the command begins anew after it has lost a node.
+const ATTEMPTS_MAX: u32 = 5;
+/// Pause before the next attempt.
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// Arguments of `holdfast cluster create`.
 #[derive(Args)]
@@ -41,44 +49,67 @@ pub struct CreateArguments {
 pub fn create(arguments: &CreateArguments, out: &mut dyn Write) -> Result<()> {
     let CreateArguments { nodes: addresses, replicas, wait, login } = arguments;
     addresses.iter().try_for_each(|address| parse_address(address).map(drop))?;
-    let mut nodes: Vec<NodeToJoin> = retry(Duration::from_secs((*wait).into()), || {
-        addresses.iter().map(|address| NodeToJoin::ask(address, login)).collect()
-    })?;
-    check_distinct(&nodes)?;
-    check_none_waits(&nodes)?;
+    let ask_all =
+        || addresses.iter().map(|address| NodeToJoin::ask(address, login)).collect::<Result<Vec<_>>>();
+    let mut nodes = retry(Duration::from_secs((*wait).into()), ask_all)?;
+    for _ in 1..ATTEMPTS_MAX {
+        match attempt(&mut nodes, *replicas, out) {
+            Err(error) if is_transient(&error) => writeln!(out, "retrying: {}", error.root_cause())?,
+            ended => return ended,
+        }
+        std::thread::sleep(PAUSE);
+        nodes = retry(FAILOVER_TIMEOUT, ask_all).context(
+            "a node has gone away while the cluster was being formed. Run this command again when the node \
+             is back",
+        )?;
+    }
+    attempt(&mut nodes, *replicas, out)
+}
+
+/// Takes the steps that are still missing.
+fn attempt(nodes: &mut [NodeToJoin], replicas: Option<u8>, out: &mut dyn Write) -> Result<()> {
+    check_distinct(nodes)?;
+    check_none_waits(nodes)?;
     if nodes.iter().any(|node| node.replica_set.is_some()) {
         ensure!(
             replicas.is_none(),
             "a replica set does not accept --replicas: every member with data holds a copy"
         );
-        return create_replica_set::create(&mut nodes, out);
+        return create_replica_set::create(nodes, out);
     }
     let copies = usize::from(replicas.unwrap_or(1)) + 1;
     ensure!(
-        addresses.len().is_multiple_of(copies),
+        nodes.len().is_multiple_of(copies),
         "{} nodes cannot be divided into shards of {copies}: name more nodes, or change --replicas",
-        addresses.len()
+        nodes.len()
     );
-    if is_formed(&nodes)? {
+    if is_formed(nodes)? {
+        // Replicas may not be in sync yet after an interrupted run, so wait for them.
+        if nodes.iter().all(|node| node.members.len() == nodes.len()) {
+            wait_until_safe(nodes)?;
+        }
         return Ok(writeln!(out, "these nodes are a cluster already; nothing was changed")?);
     }
     let shards = plan(&nodes.iter().map(|node| node.machine.as_str()).collect::<Vec<_>>(), copies);
     let slots = |index: usize| share(index as u32, shards.len() as u32);
     for (index, members) in shards.iter().enumerate() {
-        check_shard(&nodes, members, slots(index))?;
+        check_shard(nodes, members, slots(index))?;
     }
     nodes.iter_mut().try_for_each(NodeToJoin::check_empty)?;
-    form(&mut nodes, &shards)?;
-    for (index, members) in shards.iter().enumerate() {
+    form(nodes, &shards)?;
+    for (index, mut members) in shards.iter().cloned().enumerate() {
+        let lines = nodes[members[0]].client.cluster_nodes()?;
+        let master = present_master(nodes, &members, &lines);
+        members.sort_by_key(|at| *at != master);
         let (first, last) = slots(index);
-        let shown = |&at: &usize| format!("{} on {}", addresses[at], nodes[at].machine);
+        let shown = |&at: &usize| format!("{} on {}", nodes[at].client.address, nodes[at].machine);
         writeln!(
             out,
             "slots {first}-{last}: master {}",
             members.iter().map(shown).collect::<Vec<_>>().join(", replica ")
         )?;
     }
-    let cluster = wait_until_safe(&mut nodes)?;
+    let cluster = wait_until_safe(nodes)?;
     Ok(writeln!(out, "the cluster serves; copies: {}", summary::copies(&cluster))?)
 }
 
@@ -100,15 +131,13 @@ fn is_formed(nodes: &[NodeToJoin]) -> Result<bool> {
 }
 
 /// Fails if a member already has slots or a master, unless they are the ones that an interrupted run of this
-/// same command would have assigned.
+/// same command would have assigned. Any member of the shard may have become its master since then.
 fn check_shard(nodes: &[NodeToJoin], members: &[usize], (first, last): (u32, u32)) -> Result<()> {
-    let master = &nodes[members[0]].own.id;
+    let is_member = |id: &String| members.iter().any(|&at| nodes[at].own.id == *id);
     for NodeToJoin { client, own, .. } in members.iter().map(|&at| &nodes[at]) {
-        let is_master = own.id == *master;
-        let has_its_share = is_master && own.slot_numbers().into_iter().map(u32::from).eq(first..=last);
+        let has_its_share = own.slot_numbers().into_iter().map(u32::from).eq(first..=last);
         ensure!(
-            (own.slots.is_empty() || has_its_share)
-                && own.master.as_ref().is_none_or(|own| !is_master && own == master),
+            (own.slots.is_empty() || has_its_share) && own.master.as_ref().is_none_or(is_member),
             "{} has slots or a master already. Name only empty nodes. To continue an interrupted run, name the same nodes in the same order",
             client.address
         );

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_cluster::registry::change::directive;
 use holdfast_server::health::summary;
 
-use super::forming::{NodeToJoin, check_no_strangers, form, wait_until_safe};
+use super::forming::{NodeToJoin, check_no_strangers, form, present_master, wait_until_safe};
 
 /// Makes the replica set, and waits until it serves and its replicas are in sync.
 pub(super) fn create(nodes: &mut [NodeToJoin], out: &mut dyn Write) -> Result<()> {
@@ -24,7 +24,11 @@ pub(super) fn create(nodes: &mut [NodeToJoin], out: &mut dyn Write) -> Result<()
     check_no_strangers(nodes)?;
     let at = choose_master(nodes)?;
     nodes[..=at].rotate_right(1);
-    form(nodes, &[(0..nodes.len()).collect()])?;
+    let members = Vec::from_iter(0..nodes.len());
+    form(nodes, std::slice::from_ref(&members))?;
+    let lines = nodes[0].client.cluster_nodes()?;
+    let at = present_master(nodes, &members, &lines);
+    nodes[..=at].rotate_right(1);
     let (master, others) = nodes.split_first().context("no node was named")?;
     writeln!(out, "master   {} on {}", master.client.address, master.machine)?;
     for other in others {

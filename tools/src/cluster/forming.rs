@@ -66,22 +66,6 @@ impl NodeToJoin {
         Ok(())
     }
 
-    /// Makes the node a replica of the master with this id.
-    fn replicate(&mut self, master: &str) -> Result<()> {
-        // Retry: while the voters are still changing, the outcome of a change may be unknown.
-        step(|| self.client.call(&["CLUSTER", "REPLICATE", master]))
-    }
-
-    /// Assigns these slots to the node, unless it already has slots.
-    fn take_slots(&mut self, first: u32, last: u32) -> Result<()> {
-        step(|| {
-            if self.client.cluster_nodes()?.iter().any(|line| line.has("myself") && !line.slots.is_empty()) {
-                return Ok(());
-            }
-            self.client.call(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])
-        })
-    }
-
     pub fn knows(&self, other: &Self) -> bool {
         self.members.iter().any(|line| line.id == other.own.id)
     }
@@ -89,7 +73,8 @@ impl NodeToJoin {
 
 /// Joins the nodes, assigns the replicas, and gives out the slots last. `shards` has the members of each
 /// shard as indexes into `nodes`, the master first. The master of a replica set is the first node. Every step
-/// can be repeated, so a second call completes an interrupted one.
+/// can be repeated, so a second call completes an interrupted one. A shard may change its master at any time,
+/// so each step looks up the present master.
 ///
 /// # Errors
 /// When the nodes are in two clusters, a connection is lost, or a step does not succeed within
@@ -98,18 +83,50 @@ pub(crate) fn form(nodes: &mut [NodeToJoin], shards: &[Vec<usize>]) -> Result<()
     if nodes.iter().any(|node| node.replica_set.is_some()) { meet_master(nodes) } else { meet_all(nodes) }?;
     wait_until_all_are_known(nodes)?;
     for members in shards {
-        let master = nodes[members[0]].own.id.clone();
-        for &replica in &members[1..] {
-            if !nodes[replica].own.has("witness") {
-                nodes[replica].replicate(&master)?;
-            }
+        for &member in members {
+            // Retry: while the voters are still changing, the outcome of a change may be unknown.
+            step(|| join_shard(nodes, members, member))?;
         }
     }
     for (index, members) in shards.iter().enumerate() {
-        let (first, last) = share(index as u32, shards.len() as u32);
-        nodes[members[0]].take_slots(first, last)?;
+        step(|| assign_slots(nodes, members, share(index as u32, shards.len() as u32)))?;
     }
     Ok(())
+}
+
+/// The present master of the planned shard `members`, according to `lines`: the member that has slots, or
+/// that another member follows. If there is no such member, it is the planned master.
+pub(super) fn present_master(nodes: &[NodeToJoin], members: &[usize], lines: &[NodeLine]) -> usize {
+    let line_of = |at: &usize| lines.iter().find(|line| line.id == nodes[*at].own.id);
+    let has_slots = |at: &&usize| line_of(at).is_some_and(|line| !line.slots.is_empty());
+    let is_followed = |at: &&usize| {
+        members.iter().filter_map(line_of).any(|line| line.master.as_ref() == Some(&nodes[**at].own.id))
+    };
+    *members.iter().find(has_slots).or_else(|| members.iter().find(is_followed)).unwrap_or(&members[0])
+}
+
+/// Makes `member` a replica of its shard's master, unless it is that master or a witness. All decisions about
+/// a shard use the view of its first member, because two nodes' views may be from before and after a
+/// handover.
+fn join_shard(nodes: &mut [NodeToJoin], members: &[usize], member: usize) -> Result<()> {
+    let lines = nodes[members[0]].client.cluster_nodes()?;
+    let master = nodes[present_master(nodes, members, &lines)].own.id.clone();
+    let NodeToJoin { client, own, .. } = &mut nodes[member];
+    if own.id == master || own.has("witness") {
+        return Ok(());
+    }
+    client.call(&["CLUSTER", "REPLICATE", &master])
+}
+
+/// Assigns these slots to a shard, unless it already has slots.
+fn assign_slots(nodes: &mut [NodeToJoin], members: &[usize], (first, last): (u32, u32)) -> Result<()> {
+    let lines = nodes[members[0]].client.cluster_nodes()?;
+    let master = present_master(nodes, members, &lines);
+    let NodeToJoin { client, own, .. } = &mut nodes[master];
+    if lines.iter().any(|line| line.id == own.id && !line.slots.is_empty()) {
+        return Ok(());
+    }
+    client.call(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])
 }
 
 /// The first and last slot of master `index` of `count`. The masters' shares differ by at most one slot.
@@ -276,8 +293,8 @@ pub(super) fn wait_until_safe(nodes: &mut [NodeToJoin]) -> Result<ClusterState> 
     }
 }
 
-/// Retries a step on the existing connections. A lost connection fails the step at once, because nothing
-/// reconnects.
+/// Retries a step on the existing connections. A lost connection fails the step at once, because only the
+/// caller can reconnect.
 fn step<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     retry(STEP_TIMEOUT, || match attempt() {
         Err(error) if *Failure::of(&error) == Failure::ConnectionLost => Ok(Err(error.context(

@@ -2,10 +2,18 @@
 
 /// `accept-loss`: promotes a member that lacks its shard's newest writes.
 mod accept_loss;
+/// Carries a command with several steps through failovers.
+mod task;
+/// Decides which slots move, so that each master has its share of the bytes and of the slots.
+mod shares;
 /// Checks that a migration leaves its slots with as many copies as they have now.
 mod copies;
-/// `rebalance` and `drain`: migrate slots between masters.
+/// Carries out one migration, and waits for the migrations of others.
+mod migration;
+/// `rebalance`: migrates slots between masters.
 mod balance;
+/// `drain`: migrates all slots of a shard to the other shards.
+mod drain;
 /// `add`: makes an empty node a member.
 mod add;
 /// `check-restart`: whether nodes may be restarted one after the other.
@@ -41,7 +49,7 @@ pub struct ClusterArguments {
 enum ClusterVerb {
     /// Form a replica set or a cluster from running nodes. Changes nothing if it exists already
     Create(create::CreateArguments),
-    /// Spread the slots evenly over the masters, while they serve
+    /// Spread the data evenly over the masters, while they serve
     Rebalance(balance::RebalanceArguments),
     /// Add a member to a replica set, or a replica, a master or a whole shard to a cluster. A new master gets
     /// its share of the slots only if those slots keep their number of copies and of machines
@@ -51,8 +59,9 @@ enum ClusterVerb {
     Remove(remove::RemoveArguments),
     /// Keep only these members of a replica set, and remove the others
     Shrink(shrink::ShrinkArguments),
-    /// Give all slots of a master to the others, so that it can be removed
-    Drain(balance::DrainArguments),
+    /// Give all slots of a shard to the others, so that it can be removed. The shard gets no slots again
+    /// until you run this command with --undo
+    Drain(drain::DrainArguments),
     /// Say whether these nodes may be restarted one after the other, as for an upgrade; changes nothing
     CheckRestart(check_restart::CheckRestartArguments),
     /// Promote a node that lacks the newest writes, when every node that held them is permanently lost
@@ -76,7 +85,7 @@ pub fn cluster(arguments: &ClusterArguments, input: &mut dyn BufRead, out: &mut 
         ClusterVerb::Add(arguments) => add::add(arguments, out),
         ClusterVerb::Remove(arguments) => remove::remove(arguments, out),
         ClusterVerb::Shrink(arguments) => shrink::shrink(arguments, out),
-        ClusterVerb::Drain(arguments) => balance::drain(arguments, out),
+        ClusterVerb::Drain(arguments) => drain::drain(arguments, out),
         ClusterVerb::CheckRestart(arguments) => check_restart::check_restart(arguments, out),
         ClusterVerb::AcceptLoss(arguments) => accept_loss::accept_loss(arguments, input, out),
         ClusterVerb::Unfence(arguments) => recover::unfence(arguments, input, out),

@@ -8,7 +8,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_server::health::waits;
 
-use super::balance::{CopiesOption, drain_master};
+use super::balance::CopiesOption;
+use super::drain::drain_shard;
+use super::task::{Setback, Task, check_no_takeover, is_named, master_of, members_of};
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine};
 
@@ -37,71 +39,96 @@ pub struct RemoveArguments {
 /// When the member is not found or is a master with slots, or when the other nodes refuse to remove it.
 pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     let RemoveArguments { cluster, node, shard, copies } = arguments;
-    if *shard {
-        return remove_shard(cluster, node, *copies, out);
-    }
-    ensure!(!copies.force, "--force applies only to the slots that --shard moves. Nothing was changed");
-    remove_member(cluster, node, out)
-}
-
-/// Drains a shard, and then removes its members. The named member is removed last, so that the same command
-/// still finds the shard if it is interrupted and run again.
-fn remove_shard(cluster: &NamedNode, node: &str, copies: CopiesOption, out: &mut dyn Write) -> Result<()> {
-    let mut known = cluster.connect()?;
     ensure!(
-        known.replica_set()?.is_none(),
+        *shard || !copies.force,
+        "--force applies only to the slots that --shard moves. Nothing was changed"
+    );
+    ensure!(
+        !*shard || cluster.connect()?.replica_set()?.is_none(),
         "a replica set has only one shard, which cannot be removed. Nothing was changed"
     );
-    let lines = known.cluster_nodes()?;
-    let named = find(&lines, node)?;
-    let master_id = master_of(named);
-    let staying = lines.iter().filter(|line| master_of(line) != master_id);
+    let mut task = Task::begin(cluster, out)?;
+    let lines = task.lines()?;
+    if !lines.iter().any(|line| is_named(line, node)) && is_removed(node, &lines, cluster) {
+        return Ok(writeln!(
+            out,
+            "{node} is not a member, and is alone and empty: there is nothing to remove"
+        )?);
+    }
+    if *shard {
+        return task.run(|task| remove_shard(task, node, *copies));
+    }
+    let leaving = find(&lines, node)?;
+    task.leaving.insert(leaving.id.clone());
+    task.run(|task| {
+        if task.lines()?.iter().any(|line| line.id == leaving.id) {
+            remove_member(&task.cluster, &leaving.id, task.out)
+        } else {
+            Ok(writeln!(task.out, "{node} is no longer a member")?)
+        }
+    })
+}
+
+/// Whether the node at this address looks as it does after its removal. A run that was killed during its last
+/// step leaves that state. Any other address that is not a member's may be a typing error.
+fn is_removed(address: &str, members: &[NodeLine], cluster: &NamedNode) -> bool {
+    let own = NodeClient::at(address, &cluster.login).and_then(|mut node| node.cluster_nodes());
+    matches!(own.as_deref(), Ok([own]) if own.slots.is_empty() && members.iter().all(|line| line.id != own.id))
+}
+
+/// One attempt to drain a shard, and then to remove its members. The named member is removed last, so that
+/// the same command still finds the shard if it is interrupted and run again.
+fn remove_shard(task: &mut Task<'_>, node: &str, copies: CopiesOption) -> Result<()> {
+    let lines = task.lines()?;
+    let is_left = |line: &NodeLine| is_named(line, node) || task.leaving.contains(&line.id);
+    if !task.leaving.is_empty() && !lines.iter().any(is_left) {
+        return Ok(writeln!(task.out, "{node} is no longer a member")?);
+    }
+    let master = task.leaving_master(&lines, node)?;
     // The node that the operator has named with `--node` may be one of those that leave.
-    let running = staying.filter(|line| !line.has("fail"));
-    let asked = running.max_by_key(|line| line.has("myself")).context(
-        "no node of another shard is running, so this shard cannot be removed. Nothing was changed",
-    )?;
-    let cluster = &if asked.has("myself") {
-        cluster.clone()
-    } else {
-        NamedNode { host: asked.host.clone(), port: asked.port, ..cluster.clone() }
-    };
-    let master = find(&lines, master_id)?;
+    ensure!(
+        task.choose_node(),
+        "no node of another shard is running and hears the voters, so this shard cannot be removed. \
+         `holdfast status` shows the nodes"
+    );
+    check_no_takeover(&lines, master)?;
     ensure!(
         !master.has("fail"),
         "the shard's master {} has failed, so it is unknown whether an archive or a standby still needs the \
-         shard's log. Nothing was changed. Start the master, or remove each member without --shard",
+         shard's log. No member was removed. Start the master, or remove each member without --shard",
         master.address()
     );
-    drain_master(cluster, &master.address(), copies, out)?;
-    let info = NodeClient::at(&master.address(), &cluster.login)?.fields(&["INFO", "replication"])?;
+    drain_shard(task, node, copies)?;
+    let info = NodeClient::at(&master.address(), &task.cluster.login)?.fields(&["INFO", "replication"])?;
     ensure!(
         !info.contains_key("standby_slowest"),
         "the shard has no slots any more, but a standby may still need its log, so no member was removed. \
          Wait until holdfast standby status says OK, and then remove each member without --shard"
     );
     // Draining can take hours. Meanwhile a replica may have moved to another shard, which now needs it.
-    let now = cluster.connect()?.cluster_nodes()?;
+    let now = task.lines()?;
+    let present = master_of(&now, &master.id)?;
     ensure!(
-        now.iter().any(|line| line.id == master.id && line.master.is_none() && line.slots.is_empty()),
-        "the shard has changed while it was drained, so no member was removed. Run this command again"
+        present.id == master.id && present.slots.is_empty(),
+        Setback::Changing("the shard has changed while it was drained".into())
     );
-    let mut leaving = Vec::from_iter(now.iter().filter(|line| master_of(line) == master.id));
+    let mut leaving = Vec::from_iter(members_of(&now, present));
     // Replicas that are out of sync go first, because the last replica in sync cannot leave before them.
-    leaving.sort_by_key(|line| (line.id == named.id, line.master.is_none(), line.has("insync")));
-    leaving.iter().try_for_each(|line| remove_member(cluster, &line.id, out))
+    leaving.sort_by_key(|line| (is_named(line, node), line.master.is_none(), line.has("insync")));
+    for line in leaving {
+        remove_member(&task.cluster, &line.id, task.out)?;
+        task.note_progress();
+    }
+    Ok(())
 }
 
-/// The id of the master of a node's shard.
-fn master_of(line: &NodeLine) -> &str {
-    line.master.as_ref().unwrap_or(&line.id)
-}
-
-fn remove_member(cluster: &NamedNode, node: &str, out: &mut dyn Write) -> Result<()> {
+/// Removes the member with this id.
+fn remove_member(cluster: &NamedNode, id: &str, out: &mut dyn Write) -> Result<()> {
     let mut known = cluster.connect()?;
     let lines = known.cluster_nodes()?;
     let is_replica_set = known.replica_set()?.is_some();
-    let leaving = find(&lines, node)?;
+    let leaving = find(&lines, id)?;
+    let node = leaving.address();
     ensure!(
         leaving.slots.is_empty() || !leaving.has("fail"),
         "{node} is a master that has failed, and no replica has taken over: it may have the only copy of the newest writes. \
@@ -165,8 +192,7 @@ fn remove_member(cluster: &NamedNode, node: &str, out: &mut dyn Write) -> Result
 }
 
 fn find<'l>(lines: &'l [NodeLine], node: &str) -> Result<&'l NodeLine> {
-    let is_it = |line: &&NodeLine| line.is_at(node) || node.len() >= 8 && line.id.starts_with(node);
-    match lines.iter().filter(is_it).collect::<Vec<_>>()[..] {
+    match lines.iter().filter(|line| is_named(line, node)).collect::<Vec<_>>()[..] {
         [] => bail!("{node} is not a member; `holdfast status --wide` lists the members"),
         [line] => Ok(line),
         // Several members match, for example a member that has lost its disk and its replacement at the same

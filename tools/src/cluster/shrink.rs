@@ -84,7 +84,7 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
 fn staying<'s>(survey: &'s Survey, addresses: &[String]) -> Result<Vec<&'s Node>> {
     ensure!(
         survey.cluster.replica_set.is_some(),
-        "this is a sharded cluster. For each node that leaves, run holdfast cluster drain, then holdfast cluster remove"
+        "this is a sharded cluster. For each shard that leaves, run holdfast cluster remove --shard"
     );
     let mut staying: Vec<&Node> = Vec::new();
     for (address, id) in addresses.iter().zip(&survey.ids) {
