@@ -4,6 +4,7 @@
 mod region;
 mod pair;
 mod tasks;
+mod reshaping;
 
 use holdfast_test_support::long_run::setting;
 
