@@ -19,6 +19,8 @@ pub struct Announced {
     pub address: NodeAddress,
     /// `cluster-replica-no-failover`
     pub no_failover: bool,
+    /// `availability-zone` and `cluster-preferred-zone`
+    pub placement: Option<holdfast_cluster::Placement>,
     /// `cluster-seeds`: hosts, each with the port of its bus. They are asked when no leader of the metadata
     /// group can be reached, and for `cluster-auto-join`.
     pub seeds: Vec<(String, u16)>,

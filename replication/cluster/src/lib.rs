@@ -52,7 +52,7 @@
 //! # Raft's membership
 //!
 //! [`Registry::voters`] says which nodes should vote. The metadata leader's core keeps the voters spread over
-//! the machines, and moves votes away from nodes that cannot vote any more. In a large cluster it also
+//! zones and machines, and moves votes away from nodes that cannot vote any more. In a large cluster it also
 //! chooses [`Registry::learners`], and only voters and learners are in the group.
 //!
 //! Raft's own membership follows the registry. Whenever an applied registry differs from Raft's membership,
@@ -142,6 +142,7 @@ pub use registry::change::{Change, Expected, NodeAddress, NodeRecord, Outcome, R
 pub use registry::delta::{RegistryDelta, RegistryHistory};
 pub use registry::durations::Durations;
 pub use registry::obstacle::Obstacle;
+pub use registry::placement::{AvailabilityZone, Placement};
 pub use registry::shard_config::{Pending, ShardConfig};
 pub use registry::slot_table::SlotTable;
 pub use registry::start_claim::StartClaim;

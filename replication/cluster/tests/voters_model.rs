@@ -2,7 +2,8 @@
 //! and replaced in every order, at every moment while votes move. The model calls the rules of
 //! holdfast-cluster themselves. As long as at most two nodes are killed before the votes have moved on, and
 //! half of the nodes live, the group must be able to decide, and every election must come to an end. When a
-//! protection is switched off, that must fail.
+//! protection is switched off, that must fail. With availability zones, any number of nodes may be killed as
+//! long as all dead nodes are in one zone.
 //!
 //! There are two sets of voters. The registry's voters decide whether a node has failed and grant leases.
 //! Raft's voters commit changes, and follow the registry's voters by joint consensus.
@@ -17,7 +18,7 @@ use holdfast_cluster::election::lease::VoterChange;
 use holdfast_cluster::gossip::failure_detector::Detector;
 use holdfast_cluster::gossip::node_table::NodeTable;
 use holdfast_cluster::registry::voters::desired_voters;
-use holdfast_cluster::{Change, Header, NodeAddress, NodeRecord, Outcome, Registry};
+use holdfast_cluster::{AvailabilityZone, Change, Header, NodeAddress, NodeRecord, Outcome, Placement, Registry};
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, Zone};
 
 /// Nodes, as bits. Node `n + SIX` is the new, empty node that replaces node `n`.
@@ -60,6 +61,8 @@ enum Protection {
     FollowedFirst,
     /// Votes are spread better only while all voters are healthy.
     SpreadWhenWell,
+    /// The registry knows the availability zones.
+    KnownZones,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
@@ -108,6 +111,8 @@ type Seen = (Nodes, Nodes, Nodes, [bool; 2]);
 
 struct Model {
     zones: u32,
+    /// The nodes of each availability zone. Empty if the nodes have no such zones.
+    availability_zones: &'static [Nodes],
     stops: bool,
     replaces: bool,
     without: Option<Protection>,
@@ -120,6 +125,7 @@ impl Model {
     fn new(zones: u32) -> Self {
         Self {
             zones,
+            availability_zones: &[],
             stops: false,
             replaces: false,
             without: None,
@@ -151,6 +157,11 @@ impl Model {
                     Change::Found { cluster: ClusterId([1; 20]), node }
                 };
                 assert!(!matches!(registry.apply(&change), Outcome::Refused(_)));
+                let zone = self.availability_zones.iter().position(|zone| zone & 1 << n != 0);
+                let placement = zone
+                    .filter(|_| self.without != Some(Protection::KnownZones))
+                    .map(|zone| Placement { zone: AvailabilityZone(zone.to_string()), is_preferred: false });
+                registry.apply(&Change::ReportPlacement { node: id(n), placement });
             }
             registry
         };
@@ -235,6 +246,11 @@ impl Model {
         let mut next = *state;
         let bit = |n: u32| 1 << n;
         match step {
+            Step::Kill(n) if !self.availability_zones.is_empty() => {
+                next.alive &= !bit(n);
+                let dead = state.members & !next.alive;
+                self.availability_zones.iter().find(|zone| dead & !**zone == 0)?;
+            }
             // In a model that replaces nodes, only the first three are killed.
             Step::Kill(n) if state.alive & bit(n) != 0 && state.killed < 2 && !(self.replaces && n >= 3) => {
                 next.alive &= !bit(n);
@@ -395,4 +411,11 @@ fn without_any_protection_a_cluster_stops_for_good() {
         let model = Model { without: Some(without), ..Model::new(zones) };
         assert!(model.search().is_some(), "{without:?} is not needed");
     }
+}
+
+#[test]
+fn six_machines_decide_whichever_of_three_availability_zones_dies_and_whenever() {
+    let model = || Model { availability_zones: &[0b000_111, 0b011_000, 0b100_000], ..Model::new(SIX) };
+    assert_eq!(model().search(), None);
+    assert!(Model { without: Some(Protection::KnownZones), ..model() }.search().is_some());
 }

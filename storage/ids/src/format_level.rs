@@ -22,6 +22,8 @@ impl FormatLevel {
     pub const FIRST: Self = Self(1);
     /// Version 1.1: JSON documents, and with them the definitions of indexes.
     pub const DOCUMENTS: Self = Self(2);
+    /// Version 1.1: the registry holds the members' availability zones.
+    pub const AVAILABILITY_ZONES: Self = Self(2);
     /// Version 1.1: the messages with which nodes test the network path to a master (echoes).
     pub const ECHOES: Self = Self(2);
     /// Version 1.1: a node ends the subscriptions to shard channels whose slots have left its shard, so

@@ -23,6 +23,7 @@ use crate::in_sync::keeper::InSyncChange;
 use crate::membership::join::Target;
 use crate::registry::Registry;
 use crate::registry::change::{Change, NodeAddress};
+use crate::registry::placement::Placement;
 use actions::{Action, Done, Job};
 use events::Event;
 use requests::{AdminRequest, Answer, Ticket};
@@ -113,6 +114,8 @@ pub struct OwnRecord {
     pub address: NodeAddress,
     /// `cluster-zone`; when it is empty, the address is the zone.
     pub zone: Zone,
+    /// The node's availability zone, if it has one (`Change::ReportPlacement`).
+    pub placement: Option<Placement>,
     /// Identifies this process start.
     pub incarnation: Incarnation,
     /// `cluster-replica-no-failover`.

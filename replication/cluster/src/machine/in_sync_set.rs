@@ -97,8 +97,8 @@ mod tests {
         let (mut registry, own) = (cluster(1, 1), record(n, "a"));
         registry.voters = [node_id(1)].into();
         registry.shards.get_mut(&shard_id(1)).unwrap().in_sync.insert(node_id(2));
-        let (address, zone, follows) = (own.address, own.zone, [].into());
-        let own = OwnRecord { address, zone, incarnation: Incarnation(1), no_failover: false, follows };
+        let (address, zone) = (own.address, own.zone);
+        let own = OwnRecord { address, zone, incarnation: Incarnation(1), ..OwnRecord::default() };
         Cluster::new(node_id(n), own, Settings::default(), Arc::new(registry), 1)
     }
 

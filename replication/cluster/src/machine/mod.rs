@@ -28,7 +28,6 @@ use crate::membership::join::{Joining, Target};
 use crate::membership::replica_migration::ReplicaMigration;
 use crate::registry::Registry;
 use crate::registry::change::{Change, Refusal};
-use crate::registry::durations::Durations;
 use crate::slots::slot_balance::SlotBalance;
 use under_way::{AutoJoin, ClosedSlots, Departure, Diagnosis, InSyncSet, Membership};
 use users_lease::{UsersLease, UsersWait};
@@ -50,6 +49,7 @@ mod auto_join;
 mod leader_duties;
 mod older_directories;
 mod on_registry;
+mod own_record;
 mod own_shard;
 mod diagnosis;
 mod retreat;
@@ -424,6 +424,7 @@ impl Cluster {
         self.send_meets(now_ms, out);
         self.update_own_record(now_ms, out);
         self.report_durations(now_ms, out);
+        self.report_placement(now_ms, out);
         self.update_unclean_failover(now_ms, out);
         self.report_role(now_ms, out);
         self.report_withheld_leases(now_ms, out);
@@ -501,44 +502,6 @@ impl Cluster {
         for (target, token) in self.joining.due(now_ms, self.may_join()) {
             let Some(request) = self.join_request(token) else { continue };
             self.send(now_ms, Destination::Address(target), Body::Meet(request), out);
-        }
-    }
-
-    fn update_own_record(&mut self, now_ms: u64, out: &mut Outputs) {
-        let Some(record) = self.registry.nodes.get(&self.me) else { return };
-        let mut address = self.myself.address.clone();
-        if address.ip.is_empty() {
-            address.ip = record.address.ip.clone();
-        }
-        let mut zone = self.myself.zone.clone();
-        if zone.0.is_empty() {
-            zone.0 = address.ip.clone();
-        }
-        let incarnation = self.myself.incarnation;
-        let no_failover = self.myself.no_failover;
-        if record.address == address
-            && record.zone == zone
-            && record.incarnation == incarnation
-            && record.no_failover == no_failover
-        {
-            return;
-        }
-        if record.incarnation != incarnation && self.delays_own_start(now_ms, record.address != address, out)
-        {
-            return;
-        }
-        let follows = self.myself.follows.clone();
-        let update = Change::UpdateNode { node: self.me, address, zone, incarnation, no_failover, follows };
-        self.propose(now_ms, update, out);
-    }
-
-    /// Proposes to record this node's configured node timeout and lease time in the registry.
-    fn report_durations(&mut self, now_ms: u64, out: &mut Outputs) {
-        let Settings { node_timeout_ms, lease_ms, .. } = self.settings;
-        let durations = Durations { node_timeout_ms, lease_ms };
-        let is_reported = self.registry.durations.reported.get(&self.me) == Some(&durations);
-        if !is_reported && self.registry.nodes.contains_key(&self.me) {
-            self.propose(now_ms, Change::ReportDurations { node: self.me, durations }, out);
         }
     }
 

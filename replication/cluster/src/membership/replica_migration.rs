@@ -66,12 +66,13 @@ pub fn new_master_for(
         let can_be_spared = spares.into_iter().filter(move |_| count > barrier);
         can_be_spared.map(move |replica| (replica, shard_config, count))
     });
-    // Avoid two copies of a shard on one machine, in the new shard and in the old one.
+    // Avoid two copies of a shard on one machine or in one zone, in the new shard and in the old one.
     let goes = may_go.min_by_key(|&(replica, shard_config, count)| {
-        let mut others =
-            shard_config.replicas.iter().chain([&shard_config.master]).filter(|other| **other != replica);
-        let is_second_copy = others.any(|other| zone(*other) == zone(replica));
-        (zone(replica) == zone(to), !is_second_copy, Reverse(count), shard_config.master, replica)
+        let others = || shard_config.members().filter(move |other| *other != replica);
+        let is_second_copy = others().any(|other| zone(other) == zone(replica));
+        let is_second_in_zone = others().any(|other| registry.share_availability_zone(other, replica));
+        let joins = (zone(replica) == zone(to), registry.share_availability_zone(replica, to));
+        (joins, !is_second_copy, !is_second_in_zone, Reverse(count), shard_config.master, replica)
     });
     let goes = goes.map(|(replica, ..)| replica);
     (goes == Some(me)).then_some(to)
@@ -81,7 +82,7 @@ pub fn new_master_for(
 mod tests {
     use super::*;
     use crate::registry::change::Change;
-    use crate::testing::{apply_ok, cluster, node_id};
+    use crate::testing::{apply_ok, cluster, node_id, place};
 
     /// Shard 1 has two replicas, shard 2 has one, and shard 3 has none.
     fn with_a_spare() -> Registry {
@@ -124,6 +125,16 @@ mod tests {
         assert_eq!(goes_with([(1, "a"), (2, "b"), (3, "c"), (4, "c"), (5, "c"), (6, "b")]), [6]);
         assert_eq!(goes_with([(1, "a"), (2, "b"), (3, "c"), (4, "b"), (5, "c"), (6, "a")]), [6]);
         assert_eq!(goes_with([(1, "a"), (2, "b"), (3, "c"), (4, "a"), (5, "c"), (6, "b")]), [4]);
+    }
+
+    #[test]
+    fn a_replica_goes_to_another_availability_zone_and_leaves_its_shard_in_two_zones() {
+        // Master 1 has the replicas 4 and 6, and master 3 has none.
+        for (zones, goes) in [("abcccb", 6), ("abcbca", 6), ("abcacb", 4)] {
+            let mut registry = with_a_spare();
+            place(&mut registry, zones);
+            assert_eq!(to(&registry, goes, 1), Some(node_id(3)), "{zones}");
+        }
     }
 
     #[test]

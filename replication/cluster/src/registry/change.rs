@@ -276,6 +276,13 @@ pub enum Change {
         /// Its `cluster-node-timeout` and `cluster-lease-time`.
         durations: Durations,
     },
+    /// A node reports its availability zone, after a start or a change of its configuration.
+    ReportPlacement {
+        /// The node.
+        node: NodeId,
+        /// `None` if the node has no `availability-zone`.
+        placement: Option<super::placement::Placement>,
+    },
     /// CLUSTER SET-CONFIG-EPOCH: allowed only on a node that knows no other node.
     SetConfigEpoch {
         /// The node.

@@ -19,8 +19,8 @@ const STEPS_MAX: usize = 1000;
 pub struct RegistryDelta {
     /// The base version of this delta; 0: `changed` is the whole registry.
     pub since: u64,
-    /// The newest registry, reduced to the nodes (with their reported durations), shards and slots that have
-    /// changed since the version `since`. It includes the users' rules only if one of them has changed.
+    /// The newest registry, reduced to the nodes (with their durations and placements), shards and slots that
+    /// have changed since the version `since`. It includes the users' rules only if one of them has changed.
     pub changed: Registry,
     /// Nodes that have left the cluster.
     pub removed_nodes: BTreeSet<NodeId>,
@@ -66,6 +66,9 @@ impl RegistryDelta {
         let mut reported = known.durations.reported.clone();
         reported.retain(|node, _| !removed_nodes.contains(node) && !changed.nodes.contains_key(node));
         reported.extend(changed.durations.reported);
+        let mut placements = known.placements.clone();
+        placements.retain(|node, _| !removed_nodes.contains(node) && !changed.nodes.contains_key(node));
+        placements.extend(changed.placements);
         nodes.retain(|node, _| !removed_nodes.contains(node));
         nodes.extend(changed.nodes);
         shards.retain(|shard, _| !removed_shards.contains(shard));
@@ -77,7 +80,7 @@ impl RegistryDelta {
         } else {
             changed.users
         };
-        Some(Registry { nodes, shards, slots, durations, users, ..changed })
+        Some(Registry { nodes, shards, slots, durations, users, placements, ..changed })
     }
 }
 
@@ -121,6 +124,7 @@ impl RegistryHistory {
         }
         let mut nodes = changed_keys(&before.nodes, &registry.nodes);
         nodes.append(&mut changed_keys(&before.durations.reported, &registry.durations.reported));
+        nodes.append(&mut changed_keys(&before.placements, &registry.placements));
         self.steps.push_back(Step {
             from: before.version,
             to: registry.version,
@@ -168,6 +172,7 @@ impl RegistryHistory {
             ancestors,
             successor,
             pair_role,
+            placements,
         } = &*self.newest;
         let (owned, freed_slots) = all_slots.part(slots);
         let changed = Registry {
@@ -196,6 +201,7 @@ impl RegistryHistory {
             ancestors: ancestors.clone(),
             successor: successor.clone(),
             pair_role: pair_role.clone(),
+            placements: records_of(&nodes, placements),
             users: if steps().any(|step| step.changes_users) {
                 users.clone()
             } else {

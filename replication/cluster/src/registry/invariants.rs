@@ -136,6 +136,7 @@ impl Registry {
         for (_, shard) in self.slots.ranges() {
             require(self.shards.contains_key(shard), "every slot's owner exists")?;
         }
+        require(self.placements.keys().all(|node| self.nodes.contains_key(node)), "only members have zones")?;
         let mut group = self.voters.iter().chain(self.learners.iter().flatten());
         require(group.all(|node| self.nodes.contains_key(node)), "only members are in the metadata group")
     }

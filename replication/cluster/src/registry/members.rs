@@ -132,6 +132,7 @@ impl Registry {
             learners.remove(&node);
         }
         self.nodes.remove(&node);
+        self.placements.remove(&node);
         self.update_durations();
     }
 

@@ -18,12 +18,16 @@ pub mod lineage;
 pub mod obstacle;
 /// The addresses and ports that a node announces.
 mod node_address;
+/// Availability zones, and what a node reports about its zone.
+pub mod placement;
 /// The changes that can be proposed to the metadata group, their outcomes and refusals.
 pub mod change;
 /// A shard's epoch, master, replicas and in-sync set, changed by compare-and-set.
 pub mod shard_config;
 /// The invariants that hold after every change.
 mod invariants;
+/// Which member is in which availability zone.
+mod zones;
 /// Changes of the members.
 mod members;
 /// Changes of the users and their passwords.
@@ -57,6 +61,7 @@ use crate::in_sync::WriteAck;
 use change::{Change, Expected, NodeRecord, Outcome, Refusal};
 use durations::ClusterDurations;
 use lineage::Lineage;
+use placement::Placement;
 use relatives::{Ancestor, PairRole, Successor};
 use shard_config::ShardConfig;
 use slot_table::SlotTable;
@@ -67,6 +72,7 @@ impl Change {
     /// at a lower level.
     pub fn format_level(&self) -> FormatLevel {
         match self {
+            Self::ReportPlacement { .. } => FormatLevel::AVAILABILITY_ZONES,
             Self::Played { level } => *level,
             Self::SetDrained { .. } => FormatLevel::DRAINED_SHARDS,
             _ => FormatLevel::FIRST,
@@ -130,6 +136,8 @@ pub struct Registry {
     pub successor: Option<Successor>,
     /// This cluster's role in a pair of a source cluster and its standby.
     pub pair_role: PairRole,
+    /// The availability zones of the members that have one.
+    pub placements: BTreeMap<NodeId, Placement>,
 }
 
 /// A shard, and its shard config as a proposer has seen it.
@@ -324,6 +332,7 @@ impl Registry {
             Change::ConfirmVoters { voters_version } => self.confirm_voters(*voters_version),
             Change::RetireFormerVoters { voters_version } => self.retire_former_voters(*voters_version),
             Change::ReportDurations { node, durations } => self.report_durations(*node, *durations),
+            Change::ReportPlacement { node, placement } => self.report_placement(*node, placement.as_ref()),
             Change::SetConfigEpoch { node, epoch } => self.set_config_epoch(*node, *epoch),
             Change::BumpEpoch { node } => self.bump_epoch(*node),
             Change::SkipEpochs { shard, above } => {

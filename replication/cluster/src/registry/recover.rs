@@ -87,6 +87,7 @@ pub fn recover(known: &Registry, me: NodeId, kept: &BTreeSet<NodeId>, cluster: C
     registry.ancestors.push(Ancestor { cluster: known.cluster, survivors: kept.clone(), lost });
     registry.version += EPOCH_LEAP;
     registry.nodes.retain(|node, _| kept.contains(node));
+    registry.placements.retain(|node, _| kept.contains(node));
     registry.replacements.retain(|old, new| kept.contains(old) && kept.contains(new));
     registry.voters = BTreeSet::from([me]);
     // No promotion may wait for a majority of the former voters, which may be lost.

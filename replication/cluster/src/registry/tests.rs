@@ -483,7 +483,7 @@ pub(crate) fn random_changes(seed: u64, count: u32, mut show: impl FnMut(u32, &R
         let seen = registry.shards.get(&shard).map(|r| r.expected());
         let (epoch, generation) = (Epoch(rng(20)), rng(9));
         let expected = seen.unwrap_or(Expected { epoch, master: other, pending: None, generation });
-        let change = match rng(19) {
+        let change = match rng(20) {
             0 | 1 => Change::AddNode { node: record(n, "a"), epoch: Epoch(rng(30)), claims: range.into() },
             2 => Change::ForgetNode { node, by: other },
             3 => Change::ResetNode { node },
@@ -505,6 +505,11 @@ pub(crate) fn random_changes(seed: u64, count: u32, mut show: impl FnMut(u32, &R
                 let own = registry.shard_of(node).map(|(own, shard_config)| (own, shard_config.expected()));
                 let (shard, expected) = own.unwrap_or((shard, expected));
                 Change::LeaveCluster { node, shard, expected }
+            }
+            18 => {
+                let zone = crate::AvailabilityZone::named(["", "a", "b"][rng(3) as usize]);
+                let placement = zone.map(|zone| crate::Placement { zone, is_preferred: false });
+                Change::ReportPlacement { node, placement }
             }
             _ => {
                 let durations = Durations { node_timeout_ms: 1000 + rng(2), lease_ms: 700 + rng(2) };

@@ -87,3 +87,26 @@ fn a_shard_without_slots_replaces_its_dead_master() {
     w.kill(3);
     assert!(w.run_until(4 * TIMEOUT_MS, |w| w.registry(1).is_master(node_id(6))).is_some());
 }
+
+#[test]
+fn nodes_report_their_availability_zones_only_after_the_upgrade_and_the_votes_follow() {
+    let mut registry = cluster(6, 1);
+    crate::testing::place(&mut registry, "------------");
+    registry.format_level = holdfast_ids::FormatLevel::FIRST;
+    let mut w = World::with(registry, 1);
+    let zone_of = |n: u8| crate::AvailabilityZone(std::format!("z{}", (n - 1) / 4));
+    for n in 1..=12 {
+        let placement = Some(crate::Placement { zone: zone_of(n), is_preferred: false });
+        w.command(n, Input::OwnRecord(crate::OwnRecord { placement, ..w.core(n).myself().clone() }));
+    }
+    let most_votes = |w: &World| {
+        let zones = || w.registry(1).voters.iter().map(|voter| zone_of(voter.0[0]));
+        zones().map(|zone| zones().filter(|other| *other == zone).count()).max()
+    };
+    w.run(5000);
+    assert!(w.registry(1).placements.is_empty(), "version 1.0 could not read them");
+    assert_eq!(most_votes(&w), Some(4));
+    w.propose(1, Change::RaiseFormatLevel { level: holdfast_ids::FormatLevel::AVAILABILITY_ZONES });
+    w.run(10_000);
+    assert_eq!((w.registry(1).placements.len(), most_votes(&w)), (12, Some(3)));
+}

@@ -106,3 +106,15 @@ pub fn asked(request: AdminRequest) -> Input {
 
 /// A simulated cluster of cores.
 pub mod world;
+
+/// Gives node `n` a machine of its own, in the availability zone that the `n`-th letter of `zones` names. A
+/// capital letter means that the zone is preferred, and `-` that the node has no zone.
+pub fn place(registry: &mut Registry, zones: &str) {
+    apply_ok(registry, Change::RaiseFormatLevel { level: holdfast_ids::FormatLevel::AVAILABILITY_ZONES });
+    for (n, letter) in (1..).zip(zones.chars()) {
+        registry.nodes.get_mut(&node_id(n)).unwrap().zone = Zone(std::format!("m{n}"));
+        let zone = crate::AvailabilityZone(letter.to_lowercase().collect());
+        let placement = (letter != '-').then(|| crate::Placement { zone, is_preferred: letter.is_uppercase() });
+        apply_ok(registry, Change::ReportPlacement { node: node_id(n), placement });
+    }
+}

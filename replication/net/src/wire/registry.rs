@@ -13,6 +13,7 @@ use holdfast_cluster::registry::change::{Change, Expected, NodeAddress, NodeReco
 use holdfast_cluster::registry::durations::{ClusterDurations, Durations};
 use holdfast_cluster::registry::lineage::Lineage;
 use holdfast_cluster::registry::passwords::{Logins, Passwords};
+use holdfast_cluster::registry::placement::{AvailabilityZone, Placement};
 use holdfast_cluster::registry::relatives::{Ancestor, PairRole, Successor};
 use holdfast_cluster::registry::shard_config::{Pending, ShardConfig};
 use holdfast_cluster::registry::slot_table::SlotTable;
@@ -288,6 +289,12 @@ enum ChangeDef {
         shard: ShardId,
         is_drained: bool,
     },
+    ReportPlacement {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+        #[serde(with = "super::pack")]
+        placement: Option<Placement>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -505,6 +512,22 @@ struct RegistryDef {
     successor: Option<Successor>,
     #[serde(with = "super::pack", default)]
     pair_role: PairRole,
+    // Omitted while it is empty, so that a registry of the first format level has the bytes of version 1.0.
+    // Fields are written by position, so a later field may be written only if this one is written too.
+    #[serde(with = "super::pack", default, skip_serializing_if = "BTreeMap::is_empty")]
+    placements: BTreeMap<NodeId, Placement>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "AvailabilityZone")]
+struct AvailabilityZoneDef(String);
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Placement")]
+struct PlacementDef {
+    #[serde(with = "AvailabilityZoneDef")]
+    zone: AvailabilityZone,
+    is_preferred: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -534,6 +557,7 @@ pack_as! {
     Ancestor => AncestorDef,
     Successor => SuccessorDef,
     PairRole => PairRoleDef,
+    Placement => PlacementDef,
     Registry => RegistryDef,
 }
 

@@ -107,6 +107,7 @@ mod tests {
             && let Some(delta) = &mut news.delta
         {
             delta.changed = crate::messages::tests::with_drained_shards(delta.changed.clone());
+            delta.changed.placements.insert(NodeId([1; 20]), crate::messages::tests::placement());
         }
         samples::check_growth(&both, body::decode);
     }

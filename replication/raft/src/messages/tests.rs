@@ -35,6 +35,10 @@ pub(super) fn record(n: u8) -> NodeRecord {
     }
 }
 
+pub(super) fn placement() -> holdfast_cluster::Placement {
+    holdfast_cluster::Placement { zone: holdfast_cluster::AvailabilityZone("eu".into()), is_preferred: true }
+}
+
 fn slots(first: u16, last: u16) -> SlotRange {
     SlotRange { first: SlotId::new(first).unwrap(), last: SlotId::new(last).unwrap() }
 }
@@ -81,6 +85,7 @@ fn one_of_each() -> Vec<Change> {
             node: id(1),
             durations: Durations { node_timeout_ms: 15_000, lease_ms: 900 },
         },
+        Change::ReportPlacement { node: id(1), placement: Some(placement()) },
         Change::MoveSlots { slots, from: shard, source: expected, to: ShardId([2; 20]), target: expected },
         Change::SetLearners { from: None, to: Some(BTreeSet::from([id(1), id(3)])) },
         Change::LeaveCluster { node: id(1), shard, expected },
@@ -137,7 +142,10 @@ fn an_introduction_has_the_bytes_of_the_sample() {
 #[test]
 fn registries_have_the_bytes_of_the_samples() {
     let bytes = encode(&PackedRegistry(full_registry())).unwrap();
-    samples::check_growth(&PackedRegistry(with_drained_shards(full_registry())), decode);
+    let with_zones = Registry { placements: [(id(1), placement())].into(), ..full_registry() };
+    samples::check_growth(&PackedRegistry(with_drained_shards(with_zones.clone())), decode);
+    let bytes_with_zones = encode(&PackedRegistry(with_zones)).unwrap();
+    samples::check("metadata-registry-zones", &[("Registry".to_owned(), bytes_with_zones)]);
     samples::check("metadata-registry", &[("Registry".to_owned(), bytes)]);
     let shorter = decode::<PackedRegistry>(&samples::read("metadata-registry-shorter")["Registry"]).unwrap();
     let mut expected = Registry { replacements: BTreeMap::new(), ..full_registry() };

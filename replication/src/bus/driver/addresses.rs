@@ -94,6 +94,7 @@ impl Driver {
         let known_ip = std::mem::take(&mut myself.address.ip);
         myself.address = announced.address.clone();
         myself.no_failover = announced.no_failover;
+        myself.placement.clone_from(&announced.placement);
         if myself.address.ip.is_empty() {
             myself.address.ip = known_ip;
         }

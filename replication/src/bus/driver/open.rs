@@ -57,6 +57,7 @@ impl Driver {
         let myself = OwnRecord {
             address: config.announced.address.clone(),
             zone: config.zone.clone(),
+            placement: config.announced.placement.clone(),
             incarnation: start.incarnation,
             no_failover: config.announced.no_failover,
             follows: start.follows.clone(),

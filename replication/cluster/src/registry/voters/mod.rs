@@ -1,7 +1,7 @@
 //! Chooses the members of the metadata group. There are five voters, or seven if there are more than five
-//! zones (machines). The voters are spread so that a majority survives the loss of one zone, or of any two
-//! processes. (docs/reference/guarantees.md lists the other failures that a majority survives.) A vote moves
-//! to another node as soon as its node can no longer use it.
+//! machines. The voters are spread so that a majority survives the loss of one availability zone, of one
+//! machine, or of any two processes. (docs/reference/guarantees.md lists the other failures that a majority
+//! survives.) A vote moves to another node as soon as its node can no longer use it.
 //!
 //! In a small cluster, all other nodes are members of the group as well. In a large cluster only some are.
 //! These non-voting members are the *learners*. The remaining nodes sync the registry from them, and a
@@ -14,12 +14,15 @@ use alloc::vec::Vec;
 use holdfast_ids::{NodeId, Zone};
 
 use super::change::{Change, NodeRecord};
+use super::placement::AvailabilityZone;
 use crate::registry::Registry;
 
-/// The number of voters in a cluster with at most five zones, if there are enough nodes.
+/// The number of voters in a cluster with at most five machines, if there are enough nodes.
 pub const VOTERS: usize = 5;
-/// The number of voters in a cluster with more than five zones.
+/// The number of voters in a cluster with more than five machines.
 pub const VOTERS_MAX: usize = 7;
+/// With fewer machines or zones than this, one of them has a majority of the votes however they are spread.
+pub const DOMAINS_MIN: usize = 3;
 
 /// In a cluster of at most this many nodes, every node is a member of the metadata group. In a larger cluster
 /// the group has this many members: the voters, and learners.
@@ -30,7 +33,7 @@ pub const GROUP_MEMBERS_MAX: usize = 12;
 /// A voter that cannot vote stays a voter only while no other node can take its vote. It is kept rather than
 /// dropped, because if more nodes stop, its return can help to restore the majority.
 ///
-/// A voter that can vote loses its vote only to spread the votes better over the zones, and only if
+/// A voter that can vote loses its vote only to spread the votes better, and only if
 /// `may_spread` is true, which requires that all voters are healthy. Otherwise the vote might go to a node
 /// that has just died together with another voter.
 pub fn desired_voters(
@@ -44,37 +47,82 @@ pub fn desired_voters(
         let is_master = registry.is_master(node.id) && !node.address.is_witness();
         (!can_vote(node.id), !votes, !is_learner, !is_master, node.id)
     };
-    let mut zones: BTreeMap<&Zone, Vec<&NodeRecord>> = BTreeMap::new();
+    let mut machines: BTreeMap<&Zone, Vec<&NodeRecord>> = BTreeMap::new();
     for node in registry.nodes.values().filter(|n| can_vote(n.id) || registry.voters.contains(&n.id)) {
-        zones.entry(&node.zone).or_default().push(node);
+        machines.entry(&node.zone).or_default().push(node);
     }
-    let seats = seats(&zones.values().map(Vec::len).collect::<Vec<_>>());
-    // With three or more zones, a majority of the voters must survive the loss of any one zone.
-    let in_zone_max = if zones.len() < 3 { seats } else { seats / 2 };
 
-    // First the best node of each zone, then the second best of each, and so on. Nodes that cannot vote come
-    // after all others.
-    let mut in_order = Vec::new();
-    for nodes in zones.values_mut() {
+    // First the best node of each machine, then the second best of each, and so on. Nodes that cannot vote
+    // come after all others.
+    let mut candidates = Vec::new();
+    for nodes in machines.values_mut() {
         nodes.sort_by_key(|node| rank(node));
-        let numbered = nodes.iter().enumerate().take(in_zone_max);
-        let is_taken = |node: &NodeRecord| !may_spread && registry.voters.contains(&node.id);
-        let place = |round, node: &NodeRecord| (!can_vote(node.id), !is_taken(node), round, rank(node));
-        in_order.extend(numbered.map(|(round, node)| place(round, node)));
+        candidates.extend(nodes.iter().enumerate().map(|(on_machine, node)| Candidate {
+            cannot_vote: !can_vote(node.id),
+            is_replaceable: may_spread || !registry.voters.contains(&node.id),
+            lacks_zone: false,
+            on_machine,
+            in_zone: 0,
+            rank: rank(node),
+            id: node.id,
+        }));
     }
-    in_order.sort_unstable();
-    in_order.into_iter().take(seats).map(|(.., (.., id))| id).collect()
+    candidates.sort_unstable();
+    let on_machines = |seats: usize| {
+        let on_machine_max = if machines.len() < DOMAINS_MIN { seats } else { seats / 2 };
+        Vec::from_iter(candidates.iter().copied().filter(|it| it.on_machine < on_machine_max))
+    };
+    // The largest odd number of voters for which there are enough candidates.
+    let most = if machines.len() > VOTERS { VOTERS_MAX } else { VOTERS };
+    let choose = |in_order: &dyn Fn(usize) -> Vec<Candidate>| {
+        (1..=most).rev().step_by(2).find_map(|seats| {
+            Some(BTreeSet::from_iter(in_order(seats).get(..seats)?.iter().map(|it| it.id)))
+        })
+    };
+    let zones = BTreeSet::from_iter(candidates.iter().filter_map(|it| registry.availability_zone(it.id)));
+    let by_zones = || choose(&|seats| spread_over_zones(registry, on_machines(seats), seats));
+    // The zones are ignored if they contradict the machines, because a machine's nodes name different zones.
+    (zones.len() >= DOMAINS_MIN)
+        .then(by_zones)
+        .flatten()
+        .filter(|voters| voters.len() >= DOMAINS_MIN)
+        .or_else(|| choose(&on_machines))
+        .unwrap_or_default()
 }
 
-/// The number of voters, given each zone's number of nodes in `zones`. It is odd. With three or more zones it
-/// is small enough that every zone can have less than half of the votes.
-fn seats(zones: &[usize]) -> usize {
-    let most = if zones.len() > VOTERS { VOTERS_MAX } else { VOTERS };
-    let candidates: usize = zones.iter().sum();
-    let is_spread = |seats: &usize| {
-        zones.len() < 3 || zones.iter().map(|nodes| (*nodes).min(seats / 2)).sum::<usize>() >= *seats
-    };
-    (1..=most.min(candidates)).rev().filter(|seats| seats % 2 == 1).find(is_spread).unwrap_or(1)
+/// A node that may become or stay a voter. Better candidates sort first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    cannot_vote: bool,
+    /// The node is no voter, or may lose its vote for the sake of a better spread.
+    is_replaceable: bool,
+    /// Other nodes have an availability zone, and this node may be in any of these zones.
+    lacks_zone: bool,
+    /// The number of better candidates on the node's machine.
+    on_machine: usize,
+    /// The number of better candidates in the node's availability zone.
+    in_zone: usize,
+    rank: (bool, bool, bool, bool, NodeId),
+    id: NodeId,
+}
+
+/// Removes candidates until each availability zone has less than half of `seats`, and sorts the others so
+/// that the zones take turns. `candidates` must be sorted.
+fn spread_over_zones(registry: &Registry, mut candidates: Vec<Candidate>, seats: usize) -> Vec<Candidate> {
+    let mut counts: BTreeMap<&AvailabilityZone, usize> = BTreeMap::new();
+    for candidate in &mut candidates {
+        match registry.availability_zone(candidate.id) {
+            Some(zone) => {
+                let count = counts.entry(zone).or_default();
+                candidate.in_zone = *count;
+                *count += 1;
+            }
+            None => candidate.lacks_zone = true,
+        }
+    }
+    candidates.retain(|candidate| candidate.in_zone < seats / 2);
+    candidates.sort_unstable();
+    candidates
 }
 
 /// Whether the metadata group would lose its majority without `node`. Only the other `voters` that are alive
@@ -109,14 +157,16 @@ pub fn voters_without(
 }
 
 /// The learners (non-voting members of the metadata group) that `registry` should have, or `None` while all
-/// nodes are members of the group. Nodes in the zones with the fewest members of the group are preferred, and
-/// then nodes that are already learners.
+/// nodes are members of the group. Nodes on the machines with the fewest members of the group are preferred,
+/// then nodes in the availability zones with the fewest members, and then nodes that are already learners.
 pub fn desired_learners(registry: &Registry, is_alive: impl Fn(NodeId) -> bool) -> Option<BTreeSet<NodeId>> {
     if registry.nodes.len() <= GROUP_MEMBERS_MAX {
         return None;
     }
     let mut members_in: BTreeMap<&Zone, usize> = BTreeMap::new();
+    let mut in_zone: BTreeMap<Option<&AvailabilityZone>, usize> = BTreeMap::new();
     for voter in registry.voters.iter().filter_map(|voter| registry.nodes.get(voter)) {
+        *in_zone.entry(registry.availability_zone(voter.id)).or_default() += 1;
         *members_in.entry(&voter.zone).or_default() += 1;
     }
     let is_learner = |node| registry.learners.as_ref().is_some_and(|learners| learners.contains(&node));
@@ -129,11 +179,13 @@ pub fn desired_learners(registry: &Registry, is_alive: impl Fn(NodeId) -> bool) 
     let mut learners = BTreeSet::new();
     while registry.voters.len() + learners.len() < GROUP_MEMBERS_MAX {
         let rank = |(_, (is_dead, is_new, node)): &(usize, &(bool, bool, &NodeRecord))| {
-            (*is_dead, members_in.get(&node.zone).copied(), *is_new, node.id)
+            let in_zone = in_zone.get(&registry.availability_zone(node.id)).copied();
+            (*is_dead, members_in.get(&node.zone).copied(), in_zone, *is_new, node.id)
         };
         let Some((best, _)) = candidates.iter().enumerate().min_by_key(rank) else { break };
         let (_, _, node) = candidates.swap_remove(best);
         *members_in.entry(&node.zone).or_default() += 1;
+        *in_zone.entry(registry.availability_zone(node.id)).or_default() += 1;
         learners.insert(node.id);
     }
     Some(learners)

@@ -7,7 +7,7 @@ use holdfast_ids::{Epoch, NodeId};
 
 use super::*;
 use crate::registry::change::Change;
-use crate::testing::{apply_ok, lone, node_id, record};
+use crate::testing::{apply_ok, lone, node_id, place, record};
 
 /// A cluster whose node `i + 1` is in zone `zones[i]`. Node 1 is its only voter so far.
 fn spread(zones: &[&str]) -> Registry {
@@ -243,4 +243,88 @@ fn another_node_of_its_machine_votes_in_place_of_one_that_leaves_although_a_thir
     let voters = BTreeSet::from([1, 3, 4].map(node_id));
     assert_eq!(voters_without(&registry, node_id(2), is_alive), Some(voters));
     assert_eq!(voters_without(&registry, node_id(2), |id| id == node_id(2)), None);
+}
+
+/// One node on each machine, in these availability zones.
+fn in_zones(zones: &str) -> Registry {
+    let mut registry = spread(&std::vec!["a"; zones.len()]);
+    place(&mut registry, zones);
+    registry
+}
+
+/// The availability zones of these nodes, sorted.
+fn letters<'n>(registry: &Registry, nodes: impl IntoIterator<Item = &'n NodeId>) -> std::string::String {
+    let zone = |node: &NodeId| registry.availability_zone(*node).map_or("-", |zone| &zone.0);
+    let mut letters = Vec::from_iter(nodes.into_iter().map(zone));
+    letters.sort_unstable();
+    letters.concat()
+}
+
+#[test]
+fn no_availability_zone_has_half_of_the_votes() {
+    for (zones, expected) in [
+        ("aaaabbbbcccc", "aaabbcc"),
+        ("aaaaabbbbbc", "aaabbbc"),
+        ("aaabbc", "aabbc"),
+        ("aaaaaabc", "abc"),
+        ("aaaabbbb", "aaaabbb"),
+        // While the zones are being configured, the number of voters does not fall.
+        ("---------abc", "----abc"),
+    ] {
+        let mut registry = in_zones(zones);
+        let voters = update_voters(&mut registry, |_| true);
+        assert_eq!(letters(&registry, &voters), expected, "{zones}");
+    }
+}
+
+#[test]
+fn a_dead_availability_zone_keeps_a_vote_so_that_no_other_zone_gets_a_majority() {
+    let mut registry = in_zones("aaaabbbbcccc");
+    update_voters(&mut registry, |_| true);
+    let voters = update_voters(&mut registry, |id| id > node_id(4));
+    assert_eq!(letters(&registry, &voters), "abbbccc");
+    let voters = update_voters(&mut registry, |_| true);
+    assert_eq!(letters(&registry, &voters), "aabbbcc");
+}
+
+#[test]
+fn in_random_layouts_no_availability_zone_ever_has_half_of_the_votes() {
+    let mut rng = crate::gossip::random::Random::new(3);
+    for _ in 0..200 {
+        let (count, zone_count) = (3 + rng.below(20), 3 + rng.below(3));
+        let zone = |n| ['a', 'b', 'c', 'd', 'e'][if n < 3 { n } else { rng.below(zone_count) }];
+        let zones: std::string::String = (0..count).map(zone).collect();
+        let mut registry = in_zones(&zones);
+        for (record, zone) in registry.nodes.values_mut().zip(zones.chars()) {
+            record.zone.0 = std::format!("{zone}{}", rng.below(3));
+        }
+        for dead in [0, 1 + rng.below(count), 1 + rng.below(count), 0] {
+            let is_alive = |id| id != node_id(dead as u8);
+            // A machine stops counting when its dead voter is replaced, which may take a second step.
+            let comes_to_rest = (0..4).any(|_| {
+                let voters = desired_voters(&registry, is_alive, registry.voters.iter().copied().all(is_alive));
+                let letters = letters(&registry, &voters);
+                let has_half = |zone| letters.matches(zone).count() * 2 > voters.len();
+                assert!(!zones.chars().any(has_half), "{zones}: {letters}");
+                std::mem::replace(&mut registry.voters, voters) == registry.voters
+            });
+            assert!(comes_to_rest, "{zones}");
+        }
+    }
+}
+
+#[test]
+fn zones_that_contradict_the_machines_are_ignored() {
+    let mut registry = in_zones("abcc");
+    registry.nodes.get_mut(&node_id(2)).unwrap().zone.0 = "m1".into();
+    assert_eq!(update_voters(&mut registry, |_| true).len(), 3);
+}
+
+#[test]
+fn the_members_of_the_group_are_spread_over_the_availability_zones() {
+    let mut registry = in_zones("aaaaaaaaaabbbbbbbbbbcccccccccc");
+    update_voters(&mut registry, |_| true);
+    update_learners(&mut registry, |_| true);
+    let group = registry.voters.iter().chain(registry.learners.iter().flatten());
+    assert_eq!(letters(&registry, group), "aaaabbbbcccc");
 }

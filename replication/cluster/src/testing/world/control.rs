@@ -23,6 +23,7 @@ impl World {
         let myself = OwnRecord {
             address: NodeAddress { replica_set, ..record(n, "a").address },
             zone,
+            placement: registry.placements.get(&id).cloned(),
             incarnation: Incarnation(node.incarnation),
             no_failover: node.no_failover,
             follows: Vec::new(),
