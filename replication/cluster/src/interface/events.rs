@@ -345,7 +345,7 @@ impl fmt::Display for Event {
             Self::RebalanceHandover { shard, to } => write!(
                 f,
                 "cluster-rebalance-masters: handing shard {shard} over to {to}, to spread the masters \
-                 evenly over the machines"
+                 evenly over the machines, or to move a master into cluster-preferred-zone"
             ),
             Self::MigrateReplica { to } => write!(
                 f,

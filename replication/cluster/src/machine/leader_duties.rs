@@ -113,9 +113,9 @@ impl Cluster {
         let mut rebalance = core::mem::take(&mut self.rebalance);
         let stalls = |node| self.positions_of(now_ms, node).is_some_and(|at| at.stalls);
         let is_healthy = |node| self.is_healthy(now_ms, node) && !stalls(node);
-        let next = rebalance.step(&self.registry, is_healthy, now_ms, self.node_timeout_ms());
+        let handovers = rebalance.step(&self.registry, is_healthy, now_ms, self.node_timeout_ms());
         self.rebalance = rebalance;
-        if let Some(change) = next {
+        for change in handovers {
             if let Change::BeginHandover { shard, to, .. } = change {
                 out.events.push(Event::RebalanceHandover { shard, to });
             }

@@ -5,7 +5,7 @@ use std::vec::Vec;
 use super::*;
 use crate::gossip::random::Random;
 use crate::testing::world::{TIMEOUT_MS, World};
-use crate::testing::{cluster, node_id, shard_id};
+use crate::testing::{cluster, node_id, place, shard_id};
 use crate::{Event, Outcome};
 
 /// `masters` shards with one replica each, all in sync. Node `n` is in zone `zones[n - 1]`.
@@ -30,7 +30,11 @@ fn hand_over(registry: &mut Registry, founder: u8, to: NodeId) {
     shard_config.replicas.remove(&to);
     shard_config.replicas.insert(std::mem::replace(&mut shard_config.master, to));
     shard_config.epoch = shard_config.epoch.next();
-    registry.version += 1;
+    shard_config.generation += 1;
+}
+
+fn next_move(registry: &Registry) -> Option<Move> {
+    next_moves(registry, |_| true).first().copied()
 }
 
 fn carry_out(registry: &mut Registry, next: Move) {
@@ -122,9 +126,9 @@ fn rebalancing_ends_and_never_makes_the_spread_less_even() {
         };
         let mut before = unevenness(&registry);
         let mut moves = 0;
-        while let Some(next) = next_move(&registry) {
-            carry_out(&mut registry, next);
-            moves += 1;
+        while let batch @ [_, ..] = &next_moves(&registry, |_| true)[..] {
+            batch.iter().for_each(|next| carry_out(&mut registry, *next));
+            moves += batch.len();
             let now = unevenness(&registry);
             assert!(now <= before, "round {round}: {layout:?}");
             before = now;
@@ -133,73 +137,145 @@ fn rebalancing_ends_and_never_makes_the_spread_less_even() {
     }
 }
 
+const CALM_MS: u64 = CALM_TIMEOUTS * TIMEOUT_MS;
+
+/// Calls the rules every 100 ms, as the metadata leader does.
+#[derive(Default)]
+struct Leader {
+    rebalance: Rebalance,
+    now_ms: u64,
+    sick: Vec<u8>,
+}
+
+impl Leader {
+    fn step(&mut self, registry: &Registry) -> Vec<Move> {
+        let is_healthy = |id: NodeId| !self.sick.contains(&id.0[0]);
+        let changes = self.rebalance.step(registry, is_healthy, self.now_ms, TIMEOUT_MS);
+        let as_move = |change| match change {
+            Change::BeginHandover { shard, to, .. } => Move { shard, to },
+            other => panic!("{other:?}"),
+        };
+        changes.into_iter().map(as_move).collect()
+    }
+
+    /// The next handovers, and how long they were awaited. Returns no handovers after `limit_ms`.
+    fn wait(&mut self, registry: &Registry, limit_ms: u64) -> (Vec<Move>, u64) {
+        let from_ms = self.now_ms;
+        loop {
+            let moves = self.step(registry);
+            if !moves.is_empty() || self.now_ms - from_ms >= limit_ms {
+                return (moves, self.now_ms - from_ms);
+            }
+            self.now_ms += 100;
+        }
+    }
+}
+
 #[test]
-fn no_master_moves_before_the_cluster_was_healthy_and_unchanged_for_a_while() {
+fn a_master_moves_only_when_its_shard_and_the_new_machine_have_been_calm_for_a_while() {
     let mut registry = three_machines();
     hand_over(&mut registry, 1, node_id(4));
-    let calm_ms = CALM_TIMEOUTS * TIMEOUT_MS;
-    let all_well = |_| true;
-    let mut fresh = Rebalance::default();
-    assert_eq!(fresh.step(&registry, all_well, 1000, TIMEOUT_MS), None);
-    assert_eq!(fresh.step(&registry, all_well, 999 + calm_ms, TIMEOUT_MS), None);
-    let mut due = fresh.clone();
-    assert!(matches!(
-        due.step(&registry, all_well, 1000 + calm_ms, TIMEOUT_MS),
-        Some(Change::BeginHandover { to, .. }) if to == node_id(1)
-    ));
-    assert_eq!(due.step(&registry, all_well, 1001 + calm_ms, TIMEOUT_MS), None, "it is proposed only once");
+    // Without this, machine a could also get a master by way of machine c.
+    registry.nodes.get_mut(&node_id(6)).unwrap().no_failover = true;
+    let home = std::vec![Move { shard: shard_id(1), to: node_id(1) }];
+    let mut leader = Leader::default();
+    assert_eq!(leader.wait(&registry, 2 * CALM_MS), (home.clone(), CALM_MS));
+    assert_eq!(leader.wait(&registry, CALM_MS).0, [], "it is proposed only once");
 
-    let mut disturbed = fresh.clone();
-    assert_eq!(disturbed.step(&registry, |id| id != node_id(3), 2000, TIMEOUT_MS), None);
-    assert_eq!(disturbed.step(&registry, all_well, 1000 + calm_ms, TIMEOUT_MS), None, "the wait begins anew");
+    // Halfway through the wait, something happens for a moment. How much longer is the wait?
+    let rest_after = |sick: &[u8], change: fn(&mut Registry)| {
+        let (mut leader, mut changed) = (Leader::default(), registry.clone());
+        leader.wait(&registry, CALM_MS / 2);
+        change(&mut changed);
+        leader.sick = sick.into();
+        leader.step(&changed);
+        leader.sick.clear();
+        let (moves, waited_ms) = leader.wait(&registry, 2 * CALM_MS);
+        assert_eq!(moves, home);
+        waited_ms
+    };
+    fn shard(registry: &mut Registry, founder: u8) -> &mut ShardConfig {
+        registry.shards.get_mut(&shard_id(founder)).unwrap()
+    }
+    assert_eq!(rest_after(&[4], |_| ()), CALM_MS, "the master");
+    assert_eq!(rest_after(&[6], |_| ()), CALM_MS, "another node of the new master's machine");
+    assert_eq!(rest_after(&[], |it| shard(it, 3).in_sync.retain(|id| *id != node_id(6))), CALM_MS);
+    assert_eq!(rest_after(&[], |it| shard(it, 1).generation += 1), CALM_MS);
+    assert_eq!(rest_after(&[5], |it| shard(it, 2).generation += 1), CALM_MS / 2, "an unrelated shard");
+}
 
-    let mut lagging = registry.clone();
-    lagging.shards.get_mut(&shard_id(2)).unwrap().in_sync.remove(&node_id(5));
-    assert_eq!(fresh.clone().step(&lagging, all_well, 1000 + calm_ms, TIMEOUT_MS), None);
-
-    let mut moved = registry.clone();
-    moved.version += 1;
-    assert_eq!(fresh.step(&moved, all_well, 1000 + calm_ms, TIMEOUT_MS), None, "something changed");
+#[test]
+fn masters_return_in_batches_while_an_unrelated_node_is_down() {
+    // Machine a has all 40 masters, and machine b has all replicas but the last.
+    let mut registry = spread(40, &[&["a"; 40][..], &["b"; 39], &["c"]].concat());
+    let mut leader = Leader { sick: [80].into(), ..Leader::default() };
+    let mut batches = Vec::new();
+    while let (moves, waited_ms) = leader.wait(&registry, 3 * CALM_MS)
+        && !moves.is_empty()
+    {
+        batches.push((moves.len(), waited_ms));
+        moves[1..].iter().for_each(|next| carry_out(&mut registry, *next));
+        assert_eq!(leader.wait(&registry, 1000).0, [], "a handover is still under way");
+        carry_out(&mut registry, moves[0]);
+    }
+    assert_eq!(batches, [(HANDOVERS_MAX, CALM_MS), (HANDOVERS_MAX, 0), (4, 0)]);
+    assert_eq!(masters_by_zone(&registry), BTreeMap::from([("a", 20), ("b", 20), ("c", 0)]));
 }
 
 #[test]
 fn after_a_failed_handover_the_next_one_waits_twice_as_long() {
-    let mut registry = three_machines();
-    hand_over(&mut registry, 1, node_id(4));
-    let calm_ms = CALM_TIMEOUTS * TIMEOUT_MS;
-    let mut rebalance = Rebalance::default();
-    let mut now_ms = 1000;
-    let mut wait = |registry: &mut Registry| {
-        registry.version += 1; // A handover was begun and undone.
-        let from_ms = now_ms;
-        while rebalance.step(registry, |_| true, now_ms, TIMEOUT_MS).is_none() {
-            now_ms += 100;
-        }
-        now_ms - from_ms
+    let mut registry = spread(8, &[["a"; 8], ["b"; 8]].concat());
+    let mut leader = Leader::default();
+    let mut wait = || {
+        let (moves, waited_ms) = leader.wait(&registry, u64::MAX);
+        // The handovers were begun and undone.
+        moves.iter().for_each(|next| registry.shards.get_mut(&next.shard).unwrap().generation += 2);
+        waited_ms
     };
-    let waits: Vec<u64> = (0..9).map(|_| wait(&mut registry)).collect();
-    assert_eq!(waits, [1, 2, 4, 8, 16, 32, 64, 64, 64].map(|times| times * calm_ms));
+    assert_eq!([(); 9].map(|()| wait()), [1, 2, 4, 8, 16, 32, 64, 64, 64].map(|times| times * CALM_MS));
 }
 
 #[test]
-fn a_machine_that_fails_again_soon_gets_its_master_back_later_each_time() {
-    let mut registry = three_machines();
-    let calm_ms = CALM_TIMEOUTS * TIMEOUT_MS;
-    let mut rebalance = Rebalance::default();
-    let mut now_ms = 1000;
-    let mut wait = || {
-        hand_over(&mut registry, 1, node_id(4));
-        let from_ms = now_ms;
-        while rebalance.step(&registry, |_| true, now_ms, TIMEOUT_MS).is_none() {
-            now_ms += 100;
-        }
-        let waited_ms = now_ms - from_ms;
-        carry_out(&mut registry, Move { shard: shard_id(1), to: node_id(1) });
-        assert_eq!(rebalance.step(&registry, |_| true, now_ms, TIMEOUT_MS), None);
-        assert_eq!(rebalance.step(&registry, |id| id != node_id(1), now_ms, TIMEOUT_MS), None);
-        waited_ms
-    };
-    assert_eq!([wait(), wait(), wait()], [1, 2, 4].map(|times| times * calm_ms));
+fn a_new_master_that_soon_fails_or_steps_down_gets_its_role_back_later_each_time() {
+    for fails in [true, false] {
+        let mut registry = three_machines();
+        registry.nodes.get_mut(&node_id(6)).unwrap().no_failover = true;
+        let mut leader = Leader::default();
+        let mut wait = || {
+            hand_over(&mut registry, 1, node_id(4));
+            let (moves, waited_ms) = leader.wait(&registry, u64::MAX);
+            carry_out(&mut registry, moves[0]);
+            assert_eq!(leader.step(&registry), []);
+            leader.sick.extend(fails.then_some(1));
+            assert_eq!(leader.step(&registry), []);
+            leader.sick.clear();
+            waited_ms
+        };
+        assert_eq!([wait(), wait(), wait()], [1, 2, 4].map(|times| times * CALM_MS));
+    }
+}
+
+#[test]
+fn masters_move_into_the_preferred_zone_and_stay_there_although_the_spread_is_uneven() {
+    let mut registry = cluster(4, 1);
+    fill(&mut registry);
+    place(&mut registry, "AbbcbAAb");
+    [1, 6, 7].iter().for_each(|n| registry.nodes.get_mut(&node_id(*n)).unwrap().zone.0 = "one".into());
+    let moves = next_moves(&registry, |_| true);
+    assert_eq!(Vec::from_iter(moves.iter().map(|next| next.to)), [node_id(6), node_id(7)]);
+    moves.into_iter().for_each(|next| carry_out(&mut registry, next));
+    assert_eq!(next_move(&registry), None);
+}
+
+#[test]
+fn a_dead_third_member_does_not_keep_the_master_away_but_one_that_is_catching_up_does() {
+    let mut registry = cluster(1, 2);
+    fill(&mut registry);
+    place(&mut registry, "aBc");
+    registry.shards.get_mut(&shard_id(1)).unwrap().in_sync.remove(&node_id(3));
+    assert_eq!(Leader::default().wait(&registry, 2 * CALM_MS).0, []);
+    let mut leader = Leader { sick: [3].into(), ..Leader::default() };
+    assert_eq!(leader.wait(&registry, 2 * CALM_MS).0, [Move { shard: shard_id(1), to: node_id(2) }]);
 }
 
 // ---- whole clusters ----
