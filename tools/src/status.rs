@@ -191,6 +191,7 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     }
     text.extend(summary::addresses(cluster).iter().map(|(kind, all)| format!("{kind:8} {all}\n")));
     text += &format!("copies   {}\n", summary::copies(cluster));
+    text.extend(summary::zones(cluster).map(|zones| format!("zones    {zones}\n")));
     for node in &cluster.nodes {
         if let Some(wait) = &node.present_wait {
             text += &format!("{} {}: {wait}\n", painter.paint("warning ", Colour::Yellow), node.address);
@@ -259,10 +260,10 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     );
     if !cluster.voter_zones.is_empty() {
         text += &format!(
-            "voters   {} in {} {}, led by {}{}\n",
+            "voters   {} on {} {}, led by {}{}\n",
             cluster.voters.len(),
             cluster.voter_zones,
-            if cluster.voter_zones == "1" { "zone" } else { "zones" },
+            if cluster.voter_zones == "1" { "machine" } else { "machines" },
             cluster.metadata_leader.as_deref().unwrap_or("no node"),
             if wide {
                 format!("; epoch {}: {}", cluster.epoch, cluster.voters.join(" "))
@@ -484,7 +485,7 @@ mod tests {
             "copies   2 of each shard, on 2 machines; any 1 machine may fail",
             "memory   up to 37 % of maxmemory used (192.168.100.105:7000)",
             "disk     95.0 GiB free (192.168.100.105:7000); a checkpoint may need 3.0 GiB",
-            "voters   3 in 3 zones, led by 192.168.100.100:7000",
+            "voters   3 on 3 machines, led by 192.168.100.100:7000",
             "",
         ];
         assert_eq!(first, wanted);

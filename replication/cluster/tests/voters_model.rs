@@ -18,7 +18,9 @@ use holdfast_cluster::election::lease::VoterChange;
 use holdfast_cluster::gossip::failure_detector::Detector;
 use holdfast_cluster::gossip::node_table::NodeTable;
 use holdfast_cluster::registry::voters::desired_voters;
-use holdfast_cluster::{AvailabilityZone, Change, Header, NodeAddress, NodeRecord, Outcome, Placement, Registry};
+use holdfast_cluster::{
+    AvailabilityZone, Change, Header, NodeAddress, NodeRecord, Outcome, Placement, Registry,
+};
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, Zone};
 
 /// Nodes, as bits. Node `n + SIX` is the new, empty node that replaces node `n`.

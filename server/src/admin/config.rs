@@ -188,6 +188,12 @@ fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: boo
             "a lone node has no replica to wait for: write-ack in-sync needs a replica set or a cluster",
         ));
     }
+    // Version 1.0 would not start if CONFIG REWRITE had written this directive to its file.
+    if pairs.iter().any(|(name, value)| is(name, "CLUSTER-PREFERRED-ZONE") && !value.is_empty())
+        && node.store.slots().format_level() < holdfast_ids::FormatLevel::AVAILABILITY_ZONES
+    {
+        return Err(failed(holdfast_ids::UPGRADE_UNFINISHED));
+    }
     let stored = stored_names(node, &pairs, is_for_all)?;
     // Whether a new port can be opened is known only later, and the whole CONFIG SET must be undone if it
     // cannot. So a request may change ports only if all its other changes can be undone.

@@ -156,6 +156,8 @@ fn server(node: &Node, text: &mut String) {
         "configured_hz": config.hz,
         "executable": platform::executable(),
         "config_file": node.config.file().map(|path| path.display().to_string()).unwrap_or_default(),
+        "availability_zone": holdfast_cluster::AvailabilityZone::named(&config.availability_zone)
+            .map_or_else(String::new, |zone| zone.0),
         "io_uring_workers": node.stats.io_uring_workers.get(),
         "io_threads_active": u8::from(node.process.worker_count > 1),
         "tls_certificate_ends_at": node.stats.certificate_ends_at_s.get(),

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use holdfast_cluster::Settings;
 use holdfast_cluster::registry::change::{NodeAddress, SetMember};
+use holdfast_cluster::{AvailabilityZone, Placement, Settings};
 use holdfast_net::wire::secrets::{JoinPassword, Secrets};
 use holdfast_replication::Announced;
 
@@ -48,6 +48,10 @@ pub fn announced(config: &Config, bus_port: u16) -> Announced {
             }),
         },
         no_failover: config.is_never_promoted(),
+        placement: AvailabilityZone::named(&config.availability_zone).map(|zone| Placement {
+            zone,
+            is_preferred: config.cluster_preferred_zone == config.availability_zone,
+        }),
         seeds: seeds
             .map(|(host, port)| {
                 (host.to_owned(), port.map_or(bus_port, |port| port.saturating_add(BUS_PORT_OFFSET)))

@@ -7,6 +7,8 @@ pub mod node_state;
 pub mod report;
 /// Whether `maxmemory` fits the memory limit of the process.
 pub mod memory_limit;
+/// Availability zones: whether one may fail, and which zone or machine is down.
+pub mod zones;
 /// Which master a replica should have, so that the copies of a shard are on different machines.
 pub mod placement;
 /// The problems of a standby and of its source.

@@ -1,7 +1,9 @@
 //! Which master a replica should have, so that no machine holds two copies of a shard while another machine
-//! has room.
+//! has room, and so that no availability zone holds all copies.
 
 use std::collections::BTreeSet;
+
+use holdfast_cluster::registry::voters::DOMAINS_MIN;
 
 use super::report::{Node, Problem};
 
@@ -21,6 +23,13 @@ impl Members<'_> {
         let all = self.replicas.iter().chain([&self.master]);
         all.filter(|node| left_out.is_none_or(|out| out.id != node.id)).map(|node| &*node.machine).collect()
     }
+
+    /// The availability zones of all members except `left_out`.
+    fn zones(&self, left_out: Option<&Node>) -> BTreeSet<&str> {
+        let all = self.replicas.iter().chain([&self.master]);
+        let kept = all.filter(|node| left_out.is_none_or(|out| out.id != node.id));
+        kept.filter_map(|node| node.zone.as_deref()).collect()
+    }
 }
 
 fn members<'n>(master: &'n Node, nodes: &'n [Node]) -> Members<'n> {
@@ -35,8 +44,9 @@ fn shards(nodes: &[Node]) -> Vec<Members<'_>> {
 }
 
 /// The master that the member `new` should follow. Prefers shards without a copy on its machine, then shards
-/// with few copies, then shards with slots. In a sharded cluster a master without slots can be chosen,
-/// because a new master needs its replicas before it gets slots.
+/// with few copies, then shards without a copy in its availability zone and in few zones, then shards with
+/// slots. In a sharded cluster a master without slots can be chosen, because a new master needs its replicas
+/// before it gets slots.
 pub fn master_for<'n>(nodes: &'n [Node], new: &Node) -> Option<&'n Node> {
     let may_get_slots = |node: &Node| {
         !node.is_of_replica_set && !node.is_witness && !node.is_drained && node.master.is_none()
@@ -46,7 +56,9 @@ pub fn master_for<'n>(nodes: &'n [Node], new: &Node) -> Option<&'n Node> {
         .filter(|node| node.is_alive && node.id != new.id && (!node.slots.is_empty() || may_get_slots(node)));
     masters.min_by_key(|master| {
         let shard = members(master, nodes);
-        (shard.machines(None).contains(&*new.machine), shard.count(), master.slots.is_empty())
+        let zones = shard.zones(None);
+        let by_zones = (new.zone.as_deref().is_some_and(|zone| zones.contains(zone)), zones.len());
+        (shard.machines(None).contains(&*new.machine), shard.count(), by_zones, master.slots.is_empty())
     })
 }
 
@@ -136,6 +148,57 @@ pub fn indispensable(nodes: &[Node]) -> Vec<Problem> {
     of_voters.chain(of_copies).map(problem).collect()
 }
 
+/// In a cluster with enough availability zones to survive the loss of one, reports the shards whose copies
+/// are all in one zone. Shards whose copies are all on one machine are reported elsewhere.
+pub fn in_one_zone(nodes: &[Node]) -> Option<Problem> {
+    let zones: BTreeSet<&String> = nodes.iter().map(|node| node.zone.as_ref()).collect::<Option<_>>()?;
+    // While a node is down, its shard may be in one zone only for that reason.
+    if zones.len() < DOMAINS_MIN || nodes.iter().any(|node| node.stats.is_none()) {
+        return None;
+    }
+    let shards = shards(nodes);
+    let mut confined = shards.iter().filter(|it| it.zones(None).len() == 1 && it.machines(None).len() > 1);
+    let shard = confined.next()?;
+    let (zone, replica) = (shard.master.zone.as_deref()?, *shard.replicas.first()?);
+    // Swap replicas with another shard. Both shards must end in two zones, and neither may be down to one
+    // copy in between. So this remedy needs a shard with three copies.
+    let swap = shards.iter().find_map(|other| {
+        let can_leave =
+            |back: &&&Node| back.zone.as_deref() != Some(zone) && other.zones(Some(back)).len() > 1;
+        let back = other.replicas.iter().find(can_leave)?;
+        let second = format!("when that replica is in sync, run: {}", command(replica, other.master));
+        let has_room = !other.machines(Some(back)).contains(&*replica.machine);
+        has_room.then(|| vec![command(back, shard.master), second])
+    });
+    let add = || {
+        vec![
+            format!(
+                "start a node in another zone, and run: holdfast cluster add NEW:PORT --replica-of {0} --node {0}",
+                shard.master.address
+            ),
+            format!(
+                "when the new node is in sync, you can remove {} or give it to a master in another zone",
+                replica.address
+            ),
+        ]
+    };
+    let data = if shard.master.is_of_replica_set {
+        "the data".to_owned()
+    } else {
+        format!("slots {}", shard.master.slots.join(" "))
+    };
+    let more = match confined.count() {
+        0 => String::new(),
+        count => format!(". Likewise {count} more"),
+    };
+    let what = format!("zone {zone} has all copies of {data}{more}");
+    Some(Problem { node: None, what, remedy: swap.unwrap_or_else(add) })
+}
+
+fn command(replica: &Node, master: &Node) -> String {
+    format!("holdfast cli --node {} cluster replicate {}", replica.address, master.id)
+}
+
 fn separate(shard: &Members<'_>, shards: &[Members<'_>]) -> Option<Problem> {
     let is_doubled = |replica: &&&Node| shard.machines(Some(replica)).contains(&*replica.machine);
     let replica = shard.replicas.iter().find(is_doubled)?;
@@ -143,9 +206,6 @@ fn separate(shard: &Members<'_>, shards: &[Members<'_>]) -> Option<Problem> {
     let others = || {
         let lack_it = |other: &&Members<'_>| !other.machines(None).contains(&*replica.machine);
         shards.iter().filter(lack_it)
-    };
-    let command = |node: &Node, master: &Node| {
-        format!("holdfast cli --node {} cluster replicate {}", node.address, master.id)
     };
     // Move the replica to a shard with fewer copies, if there is one. Otherwise swap replicas with another
     // shard in two steps; between them that shard has one extra copy.
@@ -223,6 +283,41 @@ mod tests {
         assert_eq!([found(["a", "b", "c"], "m"), found(["a"; 3], "m")], [[""; 0]; 2]);
         assert_eq!(found(["a", "b", "a"], "m"), [voters]);
         assert_eq!(found(["a", "a", "b"], "none"), [voters, "machine a has all copies of slots 0-9"]);
+    }
+
+    /// As `cluster`. The first letter of each machine is its availability zone.
+    fn in_zones(nodes: &[(&str, &str, &str)]) -> Vec<Node> {
+        let with_zone = |node: Node| Node {
+            zone: Some(node.machine[..1].to_owned()),
+            stats: Some(Default::default()),
+            ..node
+        };
+        cluster(nodes).into_iter().map(with_zone).collect()
+    }
+
+    #[test]
+    fn a_new_replica_goes_where_its_zone_has_no_copy_and_zones_are_few() {
+        let nodes = in_zones(&[("m1", "a1", ""), ("r1", "b1", "m1"), ("m2", "b2", ""), ("r2", "b3", "m2")]);
+        let chosen = |nodes: &[Node], machine| {
+            master_for(nodes, &in_zones(&[("new", machine, "")])[0]).map(|master| master.id.clone())
+        };
+        assert_eq!(chosen(&nodes, "c1").as_deref(), Some("m2"));
+        let masters = in_zones(&[("m1", "a1", ""), ("m2", "b2", "")]);
+        assert_eq!(chosen(&masters, "a2").as_deref(), Some("m2"));
+    }
+
+    #[test]
+    fn a_shard_in_one_of_three_zones_is_reported_with_a_remedy_that_never_leaves_one_copy() {
+        let pairs = [("m1", "a1", ""), ("r1", "a2", "m1"), ("m2", "b1", ""), ("r2", "c1", "m2")];
+        let problem = in_one_zone(&in_zones(&pairs)).unwrap();
+        assert_eq!(problem.what, "zone a has all copies of slots 0-9");
+        assert!(problem.remedy[0].contains("--replica-of a1:7000"), "{problem:?}");
+        let with_spare = in_zones(&[&pairs[..], &[("s2", "c2", "m2")]].concat());
+        assert_eq!(
+            in_one_zone(&with_spare).unwrap().remedy[0],
+            "holdfast cli --node c1:7000 cluster replicate m1"
+        );
+        assert_eq!(in_one_zone(&in_zones(&pairs[..3])), None, "two zones survive no loss anyway");
     }
 
     #[test]

@@ -27,6 +27,12 @@ pub struct Node {
     pub address: String,
     /// The machine (`cluster-zone`) that the node is on.
     pub machine: String,
+    /// The queried node has named `machine` as one that has many nodes. So the name is reliable even if this
+    /// node does not answer.
+    #[serde(skip)]
+    pub is_on_large_machine: bool,
+    /// The `availability-zone` that the node is in, if it has one.
+    pub zone: Option<String>,
     /// `master` or `replica`; in a replica set also `witness`, or `idle` for a member that has no role yet.
     pub role: &'static str,
     /// The node is a member of a replica set.

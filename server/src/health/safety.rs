@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::node_state::NodeState;
 use super::report::{Node, Problem, Shard, human_bytes};
-use super::{differences, placement, remedies, standby};
+use super::{differences, placement, remedies, standby, zones};
 use crate::platform::time::utc;
 
 /// The percentage of `maxmemory` from which memory is a problem, on nodes that refuse writes when full.
@@ -55,7 +55,8 @@ pub fn machines_that_may_fail(nodes: &[Node], shards: &[Shard]) -> usize {
 /// Everything that needs attention. `now_s` is the time, in seconds since 1970.
 pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
     // List dead nodes first, because they may be the cause of the live nodes' problems.
-    let (living, dead): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.is_alive);
+    let (living, mut dead): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.is_alive);
+    let outages = zones::take_outages(&mut dead, &living);
     let of_nodes =
         dead.into_iter().chain(living).flat_map(|node| {
             let found = [
@@ -84,11 +85,13 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
                 Problem { node: Some(node.address.clone()), what, remedy: vec![remedy] }
             })
         });
-    let of_all = differences::related(nodes).into_iter().chain(of_nodes).chain(of_replica_set(nodes));
+    let of_all =
+        differences::related(nodes).into_iter().chain(outages).chain(of_nodes).chain(of_replica_set(nodes));
     of_all
         .chain(placement::doubled(nodes))
         .chain(placement::alone(nodes))
         .chain(placement::indispensable(nodes))
+        .chain(placement::in_one_zone(nodes))
         .collect()
 }
 

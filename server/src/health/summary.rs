@@ -56,6 +56,12 @@ pub fn copies(cluster: &ClusterState) -> String {
     format!("{copies}, on {machines}{witnesses}; {spare}{loss}")
 }
 
+/// The availability zones, and whether one of them may fail. `None` if no node has a zone.
+pub fn zones(cluster: &ClusterState) -> Option<String> {
+    let zones = cluster.zones.as_ref()?;
+    Some(format!("{}; {}", Vec::from_iter(zones.names.iter().map(String::as_str)).join(" "), zones.verdict))
+}
+
 /// The addresses that applications are given for a replica set: a label and a text for each kind of port.
 pub fn addresses(cluster: &ClusterState) -> Vec<(&'static str, String)> {
     let Some(set) = &cluster.replica_set else { return Vec::new() };

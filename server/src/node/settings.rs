@@ -51,6 +51,8 @@ impl Node {
                 | "cluster-announce-tls-port"
                 | "cluster-announce-hostname"
                 | "cluster-seeds"
+                | "availability-zone"
+                | "cluster-preferred-zone"
                 | "port"
                 | "tls-port"
                 | "tls-cluster"

@@ -183,7 +183,7 @@ fn cluster_info_and_status_show_the_metadata_groups_leader_and_voters() {
     let one = Shard { cluster: &cluster, master: 0, replica: 0, key: String::new() };
     let (text, _) = one.status();
     assert!(
-        text.contains("voters   5 in 1 zone, led by 127.0.0.1:") && text.contains("no machine may fail"),
+        text.contains("voters   5 on 1 machine, led by 127.0.0.1:") && text.contains("no machine may fail"),
         "{text}"
     );
 }

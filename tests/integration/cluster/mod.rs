@@ -13,3 +13,4 @@ mod replicas;
 mod replication;
 mod tools;
 mod unclean_failover;
+mod zones;

@@ -96,7 +96,10 @@ fn shortfall(nodes: &[Node], Route { from, to }: Route<'_>) -> Result<Option<Sho
     };
     let source = members(from)?;
     let target = members(to)?;
-    let count = |members: &[&Node]| Copies::on(members.iter().map(|node| node.machine.as_str()));
+    let count = |members: &[&Node]| {
+        Copies::on(members.iter().map(|node| node.machine.as_str()))
+            .in_zones(members.iter().filter_map(|node| node.zone.as_deref()))
+    };
     let has_all_writes = |node: &&Node| node.is_copy || node.id == to.id && node.is_alive;
     let now = count(&source);
     let in_sync = count(&Vec::from_iter(target.iter().copied().filter(has_all_writes)));

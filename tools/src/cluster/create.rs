@@ -90,7 +90,8 @@ fn attempt(nodes: &mut [NodeToJoin], replicas: Option<u8>, out: &mut dyn Write) 
         }
         return Ok(writeln!(out, "these nodes are a cluster already; nothing was changed")?);
     }
-    let shards = plan(&nodes.iter().map(|node| node.machine.as_str()).collect::<Vec<_>>(), copies);
+    let (machines, zones): (Vec<&str>, Vec<&str>) = nodes.iter().map(|it| (&*it.machine, &*it.zone)).unzip();
+    let shards = plan(&machines, &zones, copies);
     let slots = |index: usize| share(index as u32, shards.len() as u32);
     for (index, members) in shards.iter().enumerate() {
         check_shard(nodes, members, slots(index))?;
@@ -145,26 +146,29 @@ fn check_shard(nodes: &[NodeToJoin], members: &[usize], (first, last): (u32, u32
     Ok(())
 }
 
-/// The members of each shard, the master first, as indexes into `machines`. The nodes are sorted by machine
-/// and assigned to the shards round-robin. So a machine has two copies of a shard only if it has more nodes
-/// than there are shards.
-fn plan(machines: &[&str], copies: usize) -> Vec<Vec<usize>> {
+/// The members of each shard, the master first, as indexes into `machines`. The nodes are sorted by
+/// availability zone and machine, and assigned to the shards round-robin. So a zone or a machine has two
+/// copies of a shard only if it has more nodes than there are shards.
+fn plan(machines: &[&str], zones: &[&str], copies: usize) -> Vec<Vec<usize>> {
     let count = machines.len() / copies;
     let mut lined_up: Vec<usize> = (0..machines.len()).collect();
-    lined_up.sort_by_key(|&node| machines.iter().position(|machine| *machine == machines[node]));
+    let first_like = |names: &[&str], node: usize| names.iter().position(|name| *name == names[node]);
+    lined_up.sort_by_key(|&node| (first_like(zones, node), first_like(machines, node)));
     let mut shards: Vec<Vec<usize>> =
         (0..count).map(|shard| lined_up.iter().copied().skip(shard).step_by(count).collect()).collect();
-    // Choose each master from the machine with the fewest masters so far. Ties go to the node named first.
-    let mut master_machines: Vec<&str> = Vec::new();
+    // Choose each master from the machine, and then the zone, with the fewest masters so far. Ties go to the
+    // node named first.
+    let mut masters: Vec<usize> = Vec::new();
     for members in &mut shards {
         members.sort_unstable();
     }
     shards.sort_unstable();
     for members in &mut shards {
         members.sort_by_key(|&node| {
-            master_machines.iter().filter(|machine| **machine == machines[node]).count()
+            [machines, zones]
+                .map(|names| masters.iter().filter(|master| names[**master] == names[node]).count())
         });
-        master_machines.push(machines[members[0]]);
+        masters.push(members[0]);
     }
     shards.sort_unstable();
     shards
@@ -177,7 +181,15 @@ mod tests {
     use super::*;
 
     fn plan_of(machines: &str, copies: usize) -> Vec<Vec<usize>> {
-        plan(&machines.split(' ').collect::<Vec<_>>(), copies)
+        let machines = Vec::from_iter(machines.split(' '));
+        plan(&machines, &vec![""; machines.len()], copies)
+    }
+
+    #[test]
+    fn no_availability_zone_has_both_copies_of_a_shard() {
+        let machines = ["1", "2", "3", "4", "5", "6"];
+        let zones = ["a", "b", "c", "a", "b", "c"];
+        assert_eq!(plan(&machines, &zones, 2), [[0, 4], [1, 5], [2, 3]]);
     }
 
     #[test]
@@ -193,7 +205,7 @@ mod tests {
         });
         let has_three = |names: &[&str], machine| names.iter().filter(|name| **name == machine).count() == 3;
         for names in orders.filter(|names| has_three(names, "a") && has_three(names, "b")) {
-            let shards = plan(&names, 3);
+            let shards = plan(&names, &[""; 9], 3);
             let machines = |nodes: &[usize]| BTreeSet::from_iter(nodes.iter().map(|&node| names[node])).len();
             assert!(shards.iter().all(|members| machines(members) == 3), "{names:?}");
             assert_eq!(machines(&Vec::from_iter(shards.iter().map(|members| members[0]))), 3, "{names:?}");

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_cluster::Obstacle;
-use holdfast_cluster::registry::voters::VOTERS;
+use holdfast_cluster::registry::voters::{DOMAINS_MIN, VOTERS};
 use holdfast_ids::SLOT_COUNT;
 use holdfast_protocol::node_line::Fields;
 use holdfast_server::health::state::{ClusterState, obstacle_of};
@@ -30,6 +30,8 @@ pub(crate) struct NodeToJoin {
     /// The members of the node's current cluster.
     pub members: Vec<NodeLine>,
     pub machine: String,
+    /// The node's `availability-zone`; empty if it has none.
+    pub zone: String,
     /// The node's `replica-set` setting.
     pub replica_set: Option<String>,
     /// Why the node does not join a cluster automatically.
@@ -53,7 +55,8 @@ impl NodeToJoin {
         let obstacle = obstacle_of(&own.id, &info);
         client.set_answer_timeout(STEP_TIMEOUT)?;
         let machine = zone.filter(|zone| !zone.is_empty()).unwrap_or(host);
-        Ok(Self { client, own, members, machine, replica_set, obstacle })
+        let zone = client.fields(&["INFO", "server"])?.remove("availability_zone").unwrap_or_default();
+        Ok(Self { client, own, members, machine, zone, replica_set, obstacle })
     }
 
     /// Refuses a node with keys: keys of slots that go to other nodes could never be read again.
@@ -281,8 +284,11 @@ pub(super) fn wait_until_safe(nodes: &mut [NodeToJoin]) -> Result<ClusterState> 
             if let Some(node) = unwell().next() {
                 bail!("the nodes have joined, but {} is not healthy: {}", node.address, node.state);
             }
+            // The nodes report their zones only after the slots are assigned, and then the votes move.
+            let is_spread =
+                cluster.zones.as_ref().is_none_or(|it| it.any_may_fail || it.names.len() < DOMAINS_MIN);
             let is_complete = cluster.slots_assigned == u32::from(SLOT_COUNT)
-                && (cluster.voters.len() >= voters || began.elapsed() > VOTERS_TIMEOUT);
+                && (cluster.voters.len() >= voters && is_spread || began.elapsed() > VOTERS_TIMEOUT);
             ensure!(is_complete, "the nodes have joined, but not all slots are served");
             Ok(cluster)
         });

@@ -60,6 +60,12 @@ spec:
           nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {{- include "holdfast.selector" . | nindent 14 }}
+        # This is only a preference, because machines need not have a zone, and a pod must be able to start while a zone is down.
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{- include "holdfast.selector" . | nindent 14 }}
       containers:
         - name: holdfast
           image: {{ include "holdfast.image" . }}
@@ -70,13 +76,17 @@ spec:
             - $(POD_IP)
             - --cluster-announce-hostname
             - $(POD_NAME).{{ include "holdfast.nodes" . }}
-            # Each Kubernetes node is a zone, because it can fail as a whole.
+            # Each Kubernetes node is a machine, which can fail as a whole.
             - --cluster-zone
             - $(MACHINE)
+            - --availability-zone
+            - $(ZONE)
           env:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            # Kubernetes 1.35 copies this label from the machine to the pod. Without the label, the value is empty.
+            - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             {{- include "holdfast.secrets" . | nindent 12 }}
             # For `kubectl exec ... -- holdfast status`.
             - {name: HOLDFAST_PASSWORD, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: password}}}

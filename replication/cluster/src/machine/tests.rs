@@ -17,8 +17,14 @@ const TIMEOUT_MS: u64 = 1000;
 /// The core of node `n` with `registry`, after a tick at 1000.
 fn core(n: u8, registry: &Registry) -> Cluster {
     let (address, zone) = (record(n, "a").address, record(n, "a").zone);
-    let myself =
-        OwnRecord { address, zone, incarnation: Incarnation(1), no_failover: false, follows: Vec::new(), placement: None, };
+    let myself = OwnRecord {
+        address,
+        zone,
+        incarnation: Incarnation(1),
+        no_failover: false,
+        follows: Vec::new(),
+        placement: None,
+    };
     let settings = Settings { node_timeout_ms: TIMEOUT_MS, ..Settings::default() };
     let mut core = Cluster::new(node_id(n), myself, settings, Arc::new(registry.clone()), 1);
     core.step(1000, Input::Tick);
@@ -303,7 +309,8 @@ fn a_node_keeps_its_record_in_the_registry_up_to_date() {
         zone: zone.clone(),
         incarnation: Incarnation(4),
         no_failover: true,
-        follows: Vec::new(), placement: None,
+        follows: Vec::new(),
+        placement: None,
     };
     c.step(2101, Input::OwnRecord(myself));
     let update = Change::UpdateNode {
@@ -353,7 +360,8 @@ fn a_node_takes_its_role_only_after_its_start_is_recorded() {
             zone: zone.clone(),
             incarnation,
             no_failover,
-            follows: Vec::new(), placement: None,
+            follows: Vec::new(),
+            placement: None,
         };
         let now = Arc::new(registry.clone());
         let mut c = Cluster::new(node_id(n), myself, Settings::default(), now, 1);
@@ -390,7 +398,8 @@ fn a_master_that_starts_again_during_an_election_does_not_serve_before_it_ends()
         zone: zone.clone(),
         incarnation,
         no_failover,
-        follows: Vec::new(), placement: None,
+        follows: Vec::new(),
+        placement: None,
     };
     let now = Arc::new(registry.clone());
     let mut c = Cluster::new(node_id(1), myself, Settings::default(), now, 1);

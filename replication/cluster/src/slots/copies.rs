@@ -12,6 +12,8 @@ pub struct Copies {
     pub nodes: usize,
     /// Number of different machines that these nodes are on.
     pub machines: usize,
+    /// Number of different availability zones that these nodes are in; 0 if they have none.
+    pub zones: usize,
 }
 
 impl Copies {
@@ -23,12 +25,19 @@ impl Copies {
             nodes += 1;
             different.insert(machine);
         }
-        Self { nodes, machines: different.len() }
+        Self { nodes, machines: different.len(), zones: 0 }
     }
 
-    /// Whether these copies are on fewer nodes than `other`, or on fewer machines.
+    /// Adds the availability zones of the nodes that have a copy.
+    #[must_use]
+    pub fn in_zones<'z>(self, zones: impl IntoIterator<Item = &'z str>) -> Self {
+        Self { zones: BTreeSet::from_iter(zones).len(), ..self }
+    }
+
+    /// Whether these copies are on fewer nodes than `other`, or on fewer machines, or whether only `other`
+    /// survives the loss of a zone.
     pub fn are_fewer_than(self, other: Self) -> bool {
-        self.nodes < other.nodes || self.machines < other.machines
+        self.nodes < other.nodes || self.machines < other.machines || self.zones < 2 && other.zones >= 2
     }
 }
 
@@ -36,6 +45,23 @@ impl fmt::Display for Copies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let copies = if self.nodes == 1 { "copy" } else { "copies" };
         let machines = if self.machines == 1 { "machine" } else { "machines" };
-        write!(f, "{} {copies} on {} {machines}", self.nodes, self.machines)
+        write!(f, "{} {copies} on {} {machines}", self.nodes, self.machines)?;
+        match self.zones {
+            0 => Ok(()),
+            1 => f.write_str(" in 1 zone"),
+            zones => write!(f, " in {zones} zones"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_in_one_availability_zone_are_fewer_than_copies_in_several() {
+        let copies = |zones: [&str; 3]| Copies::on(["1", "2", "3"]).in_zones(zones);
+        assert!(copies(["a", "a", "a"]).are_fewer_than(copies(["a", "a", "b"])));
+        assert!(!copies(["a", "a", "b"]).are_fewer_than(copies(["a", "b", "c"])));
     }
 }

@@ -114,7 +114,8 @@ pub fn place(registry: &mut Registry, zones: &str) {
     for (n, letter) in (1..).zip(zones.chars()) {
         registry.nodes.get_mut(&node_id(n)).unwrap().zone = Zone(std::format!("m{n}"));
         let zone = crate::AvailabilityZone(letter.to_lowercase().collect());
-        let placement = (letter != '-').then(|| crate::Placement { zone, is_preferred: letter.is_uppercase() });
+        let placement =
+            (letter != '-').then(|| crate::Placement { zone, is_preferred: letter.is_uppercase() });
         apply_ok(registry, Change::ReportPlacement { node: node_id(n), placement });
     }
 }

@@ -159,7 +159,8 @@ impl World {
             zone: record.zone.clone(),
             incarnation: record.incarnation,
             no_failover: false,
-            follows: Vec::new(), placement: None,
+            follows: Vec::new(),
+            placement: None,
         };
         let settings = Settings { node_timeout_ms: self.timeout_ms, ..Settings::default() };
         *core = Some(Cluster::new(record.id, myself, settings, self.registry.clone(), seed));

@@ -65,6 +65,9 @@ pub fn info(view: &View, handle: &Handle) -> String {
         field("cluster_my_zone", &myself.record.zone.0);
         field("cluster_can_vote", &u8::from(!myself.liveness.cannot_vote));
     }
+    for (name, list) in crate::health::zones::lists(&view.registry) {
+        field(name, &list);
+    }
     let obstacle = |node: &NodeView| Some(format!("{}={}", node.record.id, node.liveness.obstacle?.name()));
     let obstacles = Vec::from_iter(view.nodes.iter().filter_map(obstacle));
     if !obstacles.is_empty() {

@@ -79,7 +79,15 @@ directives! {
     /// The machine or rack of this node. If it is empty, the node's address is used.
     cluster_zone: String = text("cluster-zone", "").fixed()
         .note("Only in holdfast. The voters, which are the nodes that decide who is master, are spread over \
-            the zones."),
+            the machines. To describe groups of machines, add `availability-zone`."),
+    /// The availability zone or region of this node's machine. Voters and replicas are spread over the zones.
+    availability_zone: String = text("availability-zone", "")
+        .note("Valkey only reports the zone to clients. holdfast shows it in INFO, but not in HELLO. See \
+            [zones.md](../operations/zones.md)."),
+    /// The `availability-zone` in which masters should run. If it is empty, no zone is preferred.
+    cluster_preferred_zone: String = text("cluster-preferred-zone", "")
+        .note("Only in holdfast. It needs `cluster-rebalance-masters yes`. A failover may still promote a \
+            replica in another zone. The master returns when a replica in the preferred zone is in sync."),
     // Voters ping each other four times a second, and a new leader of the metadata group needs up to half a
     // second.
     /// Milliseconds of silence after which a node is suspected.
@@ -117,10 +125,10 @@ directives! {
             provided that its current master keeps `cluster-migration-barrier` other in-sync replicas."),
     /// Whether masters are spread evenly over the machines again after failovers.
     cluster_rebalance_masters: bool = flag("cluster-rebalance-masters", "yes")
-        .note("Only in holdfast. Once the cluster has been healthy and in sync for three node timeouts, \
-            masters hand their role over to replicas, until no machine (`cluster-zone`) runs two masters \
-            more than another machine that has a suitable replica. The setting on the leader of the \
-            metadata group applies."),
+        .note("Only in holdfast. Masters hand their role over to replicas, up to eight at once, until no \
+            machine (`cluster-zone`) runs two masters more than another machine that has a suitable replica. \
+            The shard and the replica's machine must have been healthy and in sync for three node timeouts. \
+            The setting on the leader of the metadata group applies."),
     /// Whether slots move by themselves from masters with too many to masters with few.
     cluster_rebalance_slots: bool = flag("cluster-rebalance-slots", "no")
         .note("Only in holdfast. When a master has more than 10 % above the mean number of slots, it gives \

@@ -136,8 +136,15 @@ impl Directive {
     /// Whether one value can be stored for all nodes. Addresses, files, secrets and a node's role in
     /// elections are specific to each node. So are protected directives, which each machine guards by itself.
     pub fn can_be_stored(&self) -> bool {
-        const OWN: [&str; 6] =
-            ["bind", "tls-", "cluster-announce", "cluster-seeds", "replica-priority", "cluster-replica-no-"];
+        const OWN: [&str; 7] = [
+            "availability-zone",
+            "bind",
+            "tls-",
+            "cluster-announce",
+            "cluster-seeds",
+            "replica-priority",
+            "cluster-replica-no-",
+        ];
         self.changes_at_run_time
             && (self.status, self.secrecy, self.is_protected) == (Status::Used, Secrecy::Public, false)
             && !OWN.iter().any(|start| self.name.starts_with(start))

@@ -45,7 +45,6 @@ directives! {
         .note("Only in holdfast. Use it for clients that choose features by the server's version. It does \
             not change how any command behaves."),
     flag("extended-redis-compatibility", "no").not_needed("holdfast always answers as Redis does"),
-    text("availability-zone", "").not_needed("the zone is not reported to clients; use cluster-zone to spread the voters over zones"),
     flag("import-mode", "no").unsupported("a master always expires and evicts keys"),
     /// The number of databases when the node is not in a sharded cluster.
     databases: u16 = integer("databases", 1, DATABASE_COUNT_MAX as i64, "16").fixed(),

@@ -45,6 +45,7 @@ pub(super) struct Info {
     pub is_slow_by_own_fault: bool,
     /// On a master: how each replica relates to the in-sync set, by the replica's ID.
     pub replicas: BTreeMap<String, Membership>,
+    pub machine: Option<String>,
     pub zone: Option<String>,
     /// The address of its `service-port`, while that port is open.
     pub open_service_address: Option<String>,
@@ -100,7 +101,8 @@ impl Info {
             is_link_up: text("master_link_status").map(|status| status == "up"),
             is_slow_by_own_fault: waits::are_own_fault(fields),
             replicas: replicas.filter_map(|(_, parts)| parse_replica(&parse_parts(parts), now_s)).collect(),
-            zone: text("cluster_my_zone").map(str::to_owned),
+            machine: text("cluster_my_zone").map(str::to_owned),
+            zone: text("availability_zone").filter(|zone| !zone.is_empty()).map(str::to_owned),
             open_service_address: text("cluster_my_service_address")
                 .filter(|_| text("service_port_state") == Some("open"))
                 .map(str::to_owned),

@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::node_state::NodeState;
 use super::report::{Node, Problem, ReplicaSet, Shard};
 use super::safety;
+use super::zones::{self, Listed, ZoneSafety};
 use crate::platform;
 pub use reports::{Answer, NoAnswer};
 use reports::{Report, Reports};
@@ -32,6 +33,8 @@ pub struct ClusterState {
     /// How many arbitrary machines may fail at once, so that all slots are still served after a short
     /// failover.
     pub machines_that_may_fail: usize,
+    /// Whether an availability zone may fail; `None` if no node has an `availability-zone`.
+    pub zones: Option<ZoneSafety>,
     /// Why the cluster, or a part of it, does not serve; `None` when it does.
     pub down_reason: Option<String>,
     /// A master, or a voter that the majority needs, refuses the password. So the cluster may not serve even
@@ -47,7 +50,7 @@ pub struct ClusterState {
     pub metadata_leader: Option<String>,
     /// The addresses of the nodes that vote in the metadata group.
     pub voters: Vec<String>,
-    /// Number of zones in which the voters are.
+    /// Number of machines (`cluster-zone`) on which the voters are.
     pub voter_zones: String,
     /// The nodes, each master followed by its replicas.
     pub nodes: Vec<Node>,
@@ -90,8 +93,12 @@ impl ClusterState {
         voters.sort_unstable();
 
         let replica_set = replica_set(info, &reports);
-        let mut nodes: Vec<Node> =
-            reports.nodes.iter().map(|report| node(report, &reports, replica_set.is_some())).collect();
+        let listed = Listed::parse(info);
+        let mut nodes: Vec<Node> = reports
+            .nodes
+            .iter()
+            .map(|report| node(report, &reports, &listed, replica_set.is_some()))
+            .collect();
         nodes.sort_by_key(|node| place_in_table(node, &reports));
 
         let slots_assigned = lines.iter().map(NodeLine::slot_count).sum();
@@ -105,6 +112,7 @@ impl ClusterState {
             replica_set,
             problems,
             machines_that_may_fail: safety::machines_that_may_fail(&nodes, &shards),
+            zones: zones::safety(&nodes),
             shards,
             down_reason,
             is_service_unknown: is_service_unknown(&reports, &nodes),
@@ -211,17 +219,20 @@ fn is_copy(report: &Report<'_>, state: &NodeState) -> bool {
         && (line.master.is_none() || is_in_sync)
 }
 
-fn node(report: &Report<'_>, reports: &Reports<'_>, is_of_replica_set: bool) -> Node {
+fn node(report: &Report<'_>, reports: &Reports<'_>, listed: &Listed, is_of_replica_set: bool) -> Node {
     let line = report.line;
     let info = report.info.as_ref().ok().filter(|info| !info.hangs);
     let own = report.answer.as_ref().ok().filter(|_| info.is_some());
     let master_end = line.master.as_ref().and_then(|id| reports.of(id)?.info.as_ref().ok()?.written_lsn);
     let applied_lsn = info.and_then(|info| info.applied_lsn);
     let state = reports.state_of(report);
+    let large_machine = listed.machine_of(&line.id);
     Node {
         id: line.id.clone(),
         address: line.address(),
-        machine: info.and_then(|info| info.zone.as_ref()).unwrap_or(&line.host).clone(),
+        machine: info.and_then(|info| info.machine.as_ref()).or(large_machine).unwrap_or(&line.host).clone(),
+        is_on_large_machine: large_machine.is_some(),
+        zone: info.map_or_else(|| listed.zone_of(&line.id).cloned(), |info| info.zone.clone()),
         role: role(line, is_of_replica_set),
         is_of_replica_set,
         is_witness: line.has("witness"),

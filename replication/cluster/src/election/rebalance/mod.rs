@@ -115,7 +115,8 @@ impl Rebalance {
         self.brought.retain(|master, _| is_healthy(*master) && registry.is_master(*master));
         if self.brought.len() < count {
             self.note_failure(now_ms);
-        } else if self.brought.values().max().is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) >= HEALTHY_MS) {
+        } else if self.brought.values().max().is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) >= HEALTHY_MS)
+        {
             self.brought.clear();
             self.failures = 0;
         }
@@ -136,10 +137,12 @@ impl Rebalance {
                 && config.members().all(|member| is_healthy(member) == config.in_sync.contains(&member))
         };
         let with_time = |(shard, config): (&ShardId, &ShardConfig)| {
-            let known = self.calm_shards.get(shard).filter(|(generation, _)| *generation == config.generation);
+            let known =
+                self.calm_shards.get(shard).filter(|(generation, _)| *generation == config.generation);
             (*shard, known.copied().unwrap_or((config.generation, now_ms)))
         };
-        self.calm_shards = registry.shards.iter().filter(|(_, config)| is_calm(config)).map(with_time).collect();
+        self.calm_shards =
+            registry.shards.iter().filter(|(_, config)| is_calm(config)).map(with_time).collect();
     }
 
     /// One sick node disqualifies its whole machine, because the cause may be the machine's disk or link.

@@ -75,9 +75,10 @@ pub fn desired_voters(
     // The largest odd number of voters for which there are enough candidates.
     let most = if machines.len() > VOTERS { VOTERS_MAX } else { VOTERS };
     let choose = |in_order: &dyn Fn(usize) -> Vec<Candidate>| {
-        (1..=most).rev().step_by(2).find_map(|seats| {
-            Some(BTreeSet::from_iter(in_order(seats).get(..seats)?.iter().map(|it| it.id)))
-        })
+        (1..=most)
+            .rev()
+            .step_by(2)
+            .find_map(|seats| Some(BTreeSet::from_iter(in_order(seats).get(..seats)?.iter().map(|it| it.id))))
     };
     let zones = BTreeSet::from_iter(candidates.iter().filter_map(|it| registry.availability_zone(it.id)));
     let by_zones = || choose(&|seats| spread_over_zones(registry, on_machines(seats), seats));

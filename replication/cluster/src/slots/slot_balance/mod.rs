@@ -88,8 +88,11 @@ pub fn next_migration(registry: &Registry) -> Option<(Vec<SlotRange>, ShardId)> 
     }
     let masters: Vec<(&[u16], f64)> = shards.iter().map(|(_, slots)| (slots.as_slice(), 1.0)).collect();
     let copies = |index: usize| {
-        let members = registry.shards[&shards[index].0].members();
-        Copies::on(members.filter_map(|member| registry.nodes.get(&member)).map(|node| node.zone.0.as_str()))
+        let members = || registry.shards[&shards[index].0].members();
+        Copies::on(
+            members().filter_map(|member| registry.nodes.get(&member)).map(|node| node.zone.0.as_str()),
+        )
+        .in_zones(members().filter_map(|member| Some(registry.availability_zone(member)?.0.as_str())))
     };
     let keeps_copies = |one: &PlannedMigration| !copies(one.to).are_fewer_than(copies(one.from));
     let first = plan(&masters).into_iter().find(keeps_copies)?;
