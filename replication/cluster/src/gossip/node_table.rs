@@ -21,7 +21,7 @@ pub struct Peer {
     pub ping_sent_ms: Option<u64>,
     /// When the latest ping was sent, answered or not.
     pub last_ping_ms: u64,
-    /// When the driver was last told to replace the connection to the member.
+    /// When the connection to the member last came up, or the driver was told to replace it.
     pub reconnect_ms: u64,
     /// When the last answered ping was sent. The member received that ping, so it was alive at this time or
     /// later.

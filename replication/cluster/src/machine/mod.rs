@@ -256,6 +256,7 @@ impl Cluster {
                 if let Some(peer) = self.table.get_mut(node) {
                     peer.connected = connected;
                     if connected {
+                        peer.reconnect_ms = now_ms;
                         self.tell_addresses(now_ms, node, &mut out);
                     }
                 }

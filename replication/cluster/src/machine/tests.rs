@@ -594,3 +594,16 @@ fn a_late_message_of_an_elected_master_with_a_shorter_log_begins_no_further_elec
     assert!(!begins_election(2, older, 300), "this message was overtaken on another connection");
     assert!(begins_election(3, older, 300), "another process has won nothing");
 }
+
+#[test]
+fn a_new_connection_gets_half_a_node_timeout_although_a_ping_has_been_unanswered_for_longer() {
+    let mut c = core(1, &cluster(3, 1));
+    let half_ms = c.node_timeout_ms() / 2;
+    let replaces = |c: &mut Cluster, times: core::ops::RangeInclusive<u64>| {
+        times.step_by(100).any(|now_ms| !c.step(now_ms, Input::Tick).reconnect.is_empty())
+    };
+    assert!(!replaces(&mut c, 3000..=20_000));
+    c.step(20_000, Input::Link { node: node_id(2), connected: true });
+    assert!(!replaces(&mut c, 20_000..=20_000 + half_ms));
+    assert!(replaces(&mut c, 20_000 + half_ms..=20_100 + half_ms));
+}

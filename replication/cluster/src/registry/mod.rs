@@ -185,6 +185,13 @@ impl Registry {
         self.former_voters.is_empty() || self.voters_confirmed
     }
 
+    /// The nodes that `me` needs in order to serve: the voters, and the members of its own shard. Gossip
+    /// connections to these few nodes are opened first, and are never delayed to save processor time.
+    pub fn essential_peers(&self, me: NodeId) -> BTreeSet<NodeId> {
+        let own_shard = self.shard_of(me).into_iter().flat_map(|(_, shard_config)| shard_config.members());
+        self.voters.iter().chain(&self.former_voters).copied().chain(own_shard).collect()
+    }
+
     /// The voters other than `me`.
     pub fn other_voters(&self, me: NodeId) -> impl Iterator<Item = NodeId> + '_ {
         self.voters.iter().copied().filter(move |voter| *voter != me)

@@ -12,6 +12,7 @@ use super::address_book::AddressBook;
 use super::connection_event::ConnectionEvent;
 use super::connection_list::ConnectionList;
 use super::identity::SharedIdentity;
+use super::pacing::Pacing;
 use super::pending_hellos::PendingHellos;
 use crate::wire::refusals::Refusals;
 
@@ -29,6 +30,8 @@ pub struct Common {
     pub refusals: Mutex<Refusals>,
     /// Limits the number of connections whose peers have not yet proved that they know the secret.
     pub pending_hellos: PendingHellos,
+    /// Limits the cost of handshakes.
+    pub(super) pacing: Pacing,
     /// The task that reads each peer's gossip, whichever listener accepted it. A newer connection replaces an
     /// older one, which may be dead without this node noticing.
     pub newest_readers: Mutex<BTreeMap<NodeId, AbortHandle>>,
@@ -44,6 +47,7 @@ impl Common {
             connection_list: ConnectionList::default(),
             refusals: Mutex::default(),
             pending_hellos: PendingHellos::new(members),
+            pacing: Pacing::new(),
             newest_readers: Mutex::default(),
         })
     }

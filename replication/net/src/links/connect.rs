@@ -76,12 +76,28 @@ pub async fn connect(
     kind: FrameKind,
     dialed: Option<NodeId>,
 ) -> Result<(BusConnection, Option<SocketAddr>), ConnectError> {
+    greet(open(address).await?, identity, address, kind, dialed).await
+}
+
+/// The first half of [`connect`]: opens the TCP connection, which costs little processor time.
+pub(super) async fn open(address: SocketAddr) -> Result<TcpStream, ConnectError> {
     let unreachable = |error| ConnectError::Connect { address, error };
     let stream = platform::within_ms(CONNECT_TIME_MS, platform::connect(address))
         .await
         .unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
         .map_err(unreachable)?;
     prepare(&stream).map_err(unreachable)?;
+    Ok(stream)
+}
+
+/// The second half of [`connect`]: performs the handshake.
+pub(super) async fn greet(
+    stream: TcpStream,
+    identity: &Identity,
+    address: SocketAddr,
+    kind: FrameKind,
+    dialed: Option<NodeId>,
+) -> Result<(BusConnection, Option<SocketAddr>), ConnectError> {
     let local = stream.local_addr().ok();
     let ip = address.ip().to_canonical().to_string();
     let connection = hello::dial(stream.into_split(), identity, kind, dialed, &ip)

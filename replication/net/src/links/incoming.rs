@@ -46,7 +46,7 @@ pub(super) async fn listen(common: Arc<Common>, listener: TcpListener) {
         let task = platform::spawn_in(&mut connections, async move {
             let connection = tokio::select! {
                 biased;
-                connection = accept_hello(&common, stream, from) => connection,
+                connection = common.pacing.in_background(accept_hello(&common, stream, from)) => connection,
                 () = place.lost() => {
                     tracing::debug!(%from, "an idle connection to the bus was closed in favour of a newer one");
                     None
@@ -66,6 +66,7 @@ pub(super) async fn listen(common: Arc<Common>, listener: TcpListener) {
             {
                 older.abort();
             }
+            common.pacing.note_incoming(connection.peer);
             read_gossip(&common, connection, from).await;
         });
         *own_handle.lock() = Some(task);

@@ -19,6 +19,8 @@ pub mod peer_error;
 pub mod connection_list;
 /// Limits how many connections may be in the handshake (hello) at once.
 pub(crate) mod pending_hellos;
+/// Limits the cost of opening gossip connections.
+pub mod pacing;
 /// Events that the connections send to the driver.
 pub(crate) mod connection_event;
 /// State shared by a node's listeners and gossip connections.
@@ -28,7 +30,7 @@ pub(crate) mod outgoing;
 /// Accepts connections: performs the handshake, reads gossip, and passes other connections to the driver.
 pub(crate) mod incoming;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -116,6 +118,11 @@ impl Links {
     /// Drops the connections to all nodes but the members.
     pub fn keep_only(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.to_nodes.retain(|node, _| is_member(*node));
+    }
+
+    /// Names the nodes whose connections are never delayed by [`pacing`].
+    pub fn set_essential(&self, nodes: BTreeSet<NodeId>) {
+        self.common.pacing.set_essential(nodes);
     }
 
     /// How many members refused this node or were refused by it, most likely because their `cluster-secret`

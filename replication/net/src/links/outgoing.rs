@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
 use super::common::Common;
-use super::connect::{BusConnection, ConnectError, connect};
+use super::connect::{BusConnection, ConnectError, greet, open};
 use super::connection_event::ConnectionEvent;
 use crate::platform;
 use crate::wire::frame::FrameKind;
@@ -18,11 +18,6 @@ use crate::wire::hello::HelloError;
 
 /// At most this many messages wait to be sent. Further messages are dropped.
 const QUEUE_LENGTH: usize = 64;
-/// The first pause after a failed connection attempt. The pause doubles up to `BACKOFF_MAX_MS`. The pauses
-/// are short because a node that comes back receives answers only when the other nodes have connected to it
-/// again, and it serves nothing until a majority has answered.
-const BACKOFF_MS: u64 = 50;
-const BACKOFF_MAX_MS: u64 = 200;
 /// A connection that ended is dialed again after at most this time.
 const AGAIN_MS_MAX: u64 = 10;
 /// A connection to an address without a known member ends after this time without a message.
@@ -113,14 +108,36 @@ impl Drop for DownNotice {
     }
 }
 
+impl Drop for GossipSender {
+    fn drop(&mut self) {
+        self.node.inspect(|node| self.common.pacing.end_failing(*node));
+    }
+}
+
 impl GossipSender {
+    /// Opens the TCP connection before it asks for a turn. So a dead peer takes no turn, and a refused
+    /// connection, which begins a failover, is noticed without delay.
+    async fn connect(&self) -> Result<(BusConnection, Option<SocketAddr>), ConnectError> {
+        let pacing = &self.common.pacing;
+        let stream = open(self.address).await?;
+        let (turn, stream) = match pacing.try_turn(self.node) {
+            Some(turn) => (turn, stream),
+            None => {
+                // The peer limits the number and the duration of connections that have not said hello.
+                drop(stream);
+                (pacing.turn().await, open(self.address).await?)
+            }
+        };
+        let identity = self.common.me.identity();
+        pacing.dial(turn, greet(stream, &identity, self.address, FrameKind::Gossip, self.node)).await
+    }
+
     async fn run(mut self) {
-        let mut pause_ms = BACKOFF_MS;
+        let mut failures: u32 = 0;
         loop {
-            let mut was_up = false;
-            match connect(&self.common.me.identity(), self.address, FrameKind::Gossip, self.node).await {
+            match self.connect().await {
                 Ok((connection, local)) => {
-                    pause_ms = BACKOFF_MS;
+                    failures = 0;
                     self.common.refusals.lock().forget(self.address.ip(), connection.peer);
                     let node = connection.peer;
                     let address = self.address;
@@ -129,6 +146,7 @@ impl GossipSender {
                             return;
                         }
                     } else {
+                        self.common.pacing.end_failing(node);
                         self.common.members.note_answer(node, address);
                         let up = ConnectionEvent::Link { node, connected: true, local };
                         if self.common.events.send(up).await.is_err() {
@@ -141,9 +159,9 @@ impl GossipSender {
                     if over {
                         return;
                     }
-                    was_up = true;
                 }
                 Err(error) => {
+                    failures = failures.saturating_add(1);
                     self.log_failed_dial(&error);
                     let verdict = not_taken(&error);
                     let failure = match self.node {
@@ -158,16 +176,13 @@ impl GossipSender {
                     }
                 }
             }
-            if self.node.is_none() {
-                // There is no second attempt: the caller repeats messages to unknown addresses.
-                return;
-            }
-            if was_up {
+            // An address without a known member gets no second attempt: the caller repeats its messages.
+            let Some(node) = self.node else { return };
+            if failures == 0 {
                 // Redial at once: if the peer's process has ended, its host refuses the connection.
                 platform::sleep_ms(fastrand::u64(1..=AGAIN_MS_MAX)).await;
             } else {
-                platform::sleep_ms(pause_ms + fastrand::u64(..pause_ms)).await;
-                pause_ms = (pause_ms * 2).min(BACKOFF_MAX_MS);
+                self.common.pacing.pause(node, failures, fastrand::u64(..)).await;
             }
             // Messages that waited while there was no connection are outdated.
             while let Ok(bytes) = self.queued.try_recv() {

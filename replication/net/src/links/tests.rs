@@ -126,6 +126,29 @@ async fn a_node_that_comes_back_is_dialed_again_and_gets_no_outdated_messages() 
 }
 
 #[tokio::test(flavor = "current_thread")]
+async fn while_all_turns_are_taken_only_essential_nodes_are_dialed_and_refusals_are_still_noticed() {
+    let (mut one, mut voter, mut other) = (node(1, "s").await, node(2, "s").await, node(3, "s").await);
+    let common = one.links.common.clone();
+    let turns = Vec::from_iter(std::iter::from_fn(|| common.pacing.try_turn(Some(other.id))));
+    one.links.set_essential([voter.id].into());
+    one.ping(&other, 1);
+    for epoch in 1..=3 {
+        one.links.drop_link(voter.id);
+        one.ping(&voter, epoch);
+        assert_eq!(voter.next_gossip().await, (one.id, epoch));
+    }
+    let (ended, address) = (NodeId([4; 20]), node(4, "s").await.address);
+    common.members.learn_at(ended, address_book::NodeAddresses { bus: address, data: address });
+    common.members.note_answer(ended, address);
+    let message = one.message(1);
+    one.links.send_to_node(ended, address, message);
+    while !matches!(one.next_event().await.expect("a refusal"), ConnectionEvent::Refused { .. }) {}
+    assert!(other.links.list().is_empty());
+    drop(turns);
+    assert_eq!(other.next_gossip().await, (one.id, 1));
+}
+
+#[tokio::test(flavor = "current_thread")]
 async fn a_dropped_link_is_dialed_again_and_replaces_the_old_one_at_the_other_side() {
     let (mut one, mut two) = (node(1, "").await, node(2, "").await);
     one.ping(&two, 1);

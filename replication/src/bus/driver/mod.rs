@@ -366,6 +366,7 @@ impl Driver {
         self.note_recorded_start(registry);
         self.links.keep_only(|node| registry.nodes.contains_key(&node));
         let me = self.me.identity().node;
+        self.links.set_essential(registry.essential_peers(me));
         if let Some((_, shard_config)) = registry.shard_of(me) {
             if shard_config.master != me {
                 self.stream.replicas.lose_mastership();

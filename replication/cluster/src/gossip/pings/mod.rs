@@ -46,6 +46,12 @@ const RENEWALS_PER_LEASE: u64 = 4;
 /// traffic, because every master asks every voter.
 const MANY_NODES: usize = 200;
 
+/// For each this many connections with an overdue answer, a node waits half a node timeout longer before it
+/// replaces them.
+const OVERDUE_LINKS_PER_WAIT: u64 = 8;
+/// A connection with an overdue answer is replaced after this many half node timeouts at the latest.
+const RECONNECT_WAITS_MAX: u64 = 4;
+
 /// Which members a message reports on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReportScope {
@@ -104,13 +110,27 @@ impl Gossip {
 }
 
 /// The nodes whose connections the driver should replace. A ping to them has been unanswered for half the
-/// node timeout, perhaps because the connection is dead without an error.
+/// node timeout, perhaps because the connection is dead without an error. The time before the connection was
+/// opened does not count.
+///
+/// If many answers are overdue at once, the likely cause is overload, and new handshakes would add to it. So
+/// the node then waits longer, except for the connections that leases and elections depend on.
 pub fn due_reconnects(detector: &Detector<'_>, table: &mut NodeTable) -> Vec<NodeId> {
     let half_ms = detector.timeout_ms / 2;
+    let is_overdue = |peer: &Peer, limit_ms: u64| {
+        let since_ms = peer.ping_sent_ms.map(|sent_ms| sent_ms.max(peer.reconnect_ms));
+        peer.connected && since_ms.is_some_and(|since_ms| detector.now_ms.saturating_sub(since_ms) > limit_ms)
+    };
+    let overdue = table.iter().filter(|(_, peer)| is_overdue(peer, half_ms)).count() as u64;
+    if overdue == 0 {
+        return Vec::new();
+    }
+    let waits =
+        if table.i_vote() { 1 } else { (1 + overdue / OVERDUE_LINKS_PER_WAIT).min(RECONNECT_WAITS_MAX) };
+    let essential = detector.registry.essential_peers(detector.me);
     let mut due = Vec::new();
-    for (id, peer) in table.iter_mut().filter(|(_, peer)| peer.connected) {
-        let unanswered = peer.ping_sent_ms.is_some_and(|sent| detector.now_ms.saturating_sub(sent) > half_ms);
-        if unanswered && detector.now_ms.saturating_sub(peer.reconnect_ms) > half_ms {
+    for (id, peer) in table.iter_mut() {
+        if is_overdue(peer, if essential.contains(&id) { half_ms } else { waits * half_ms }) {
             peer.reconnect_ms = detector.now_ms;
             due.push(id);
         }

@@ -110,6 +110,24 @@ fn an_unanswered_ping_is_repeated_and_its_connection_replaced() {
 }
 
 #[test]
+fn with_many_overdue_answers_only_essential_connections_are_replaced_soon() {
+    let registry = cluster(20, 1);
+    let replaced = |me, now_ms| {
+        let mut table = answered(&registry, me, 5000);
+        for id in table.ids().to_vec() {
+            table.on_ping_sent(id, 5500);
+            table.get_mut(id).unwrap().connected = true;
+        }
+        due_reconnects(&detector(&registry, me, now_ms), &mut table)
+    };
+    let essential = Vec::from_iter(registry.voters.iter().copied().chain([node_id(20)]));
+    assert_eq!(replaced(40, 10_501), essential);
+    assert_eq!(replaced(40, 25_500), essential);
+    assert_eq!(replaced(40, 25_501).len(), 39);
+    assert_eq!(replaced(1, 10_501).len(), 39, "all nodes need a voter's answers");
+}
+
+#[test]
 fn pings_are_repeated_sooner_to_voters_that_never_answered() {
     let registry = cluster(3, 1);
     let mut table = NodeTable::default();
