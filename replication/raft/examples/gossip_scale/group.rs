@@ -106,16 +106,26 @@ impl Group {
     /// Starts a node on its machine. Returns its number.
     fn start_node(&mut self, record: NodeRecord, past: Option<Rc<Past>>) -> usize {
         let at = self.members.len();
+        self.members.push(Member { id: record.id, requests: None, state: GroupState::default() });
+        self.run_node(at, record, past);
+        at
+    }
+
+    /// Starts a node that was killed again, with the state that it has on its disk.
+    pub fn restart(&mut self, node: usize, record: NodeRecord) {
+        self.run_node(node, record, None);
+    }
+
+    fn run_node(&mut self, at: usize, record: NodeRecord, past: Option<Rc<Past>>) {
         let ip: IpAddr = record.address.ip.parse().expect("a machine's address");
         let (sender, requests) = mpsc::unbounded_channel();
-        self.members.push(Member { id: record.id, requests: Some(sender), state: GroupState::default() });
+        self.members[at].requests = Some(sender);
         let directory = format!("{}/{ip}/{at}", disk::ROOT).into();
         let start = Start { record, directory, past, node_timeout_ms: self.node_timeout_ms };
         let news = self.news.clone();
         let report = move |state| news.borrow_mut().push((at, state));
         let run = self.system.clone().run_node(at, member::run(start, requests, report));
         self.machine(ip).send(Box::pin(run)).expect("the machine runs");
-        at
     }
 
     fn machine(&mut self, ip: IpAddr) -> &mpsc::UnboundedSender<Task> {

@@ -11,12 +11,16 @@ mod system;
 mod member;
 /// The metadata group and registry sync, on simulated machines.
 mod group;
+/// A model of the gossip connections, and of the processor time that they need.
+mod links;
 /// Runs many cluster cores in one process.
 mod world;
 /// Measures gossip in one size of cluster.
 mod measure;
 /// Measures what changes of the registry cost in one size of cluster.
 mod changes;
+/// Measures the loss and the return of an availability zone.
+mod zones;
 /// Writes the tables.
 mod report;
 #[cfg(test)]
@@ -30,7 +34,9 @@ use std::time::Instant;
 use clap::{Parser, ValueEnum};
 
 use crate::changes::measure_changes;
+use crate::links::Handshakes;
 use crate::measure::{Plan, measure};
+use crate::zones::{ZONES, measure_zone};
 
 /// Measures holdfast's gossip, failure detection and changes of the registry at several sizes of cluster.
 #[derive(Parser)]
@@ -47,7 +53,10 @@ struct Options {
     /// Nodes killed one after another, at most a sixth of all.
     #[arg(long, default_value_t = 5)]
     kills: usize,
-    /// Measures only this part. With --out, the other part of the file stays.
+    /// Number of nodes of the cluster that loses a zone; a multiple of 60.
+    #[arg(long, default_value_t = 300)]
+    nodes_in_zones: usize,
+    /// Measures only this part. With --out, the other parts of the file stay.
     #[arg(long)]
     only: Option<Part>,
     /// Writes the tables to this file too.
@@ -60,6 +69,7 @@ struct Options {
 enum Part {
     Gossip,
     Changes,
+    Zones,
 }
 
 fn main() -> ExitCode {
@@ -73,16 +83,13 @@ fn main() -> ExitCode {
         }
         _ => String::new(),
     };
-    let (gossip_before, changes_before) = report::parts(&before);
-    let gossip = match options.only {
-        Some(Part::Changes) => gossip_before.to_owned(),
-        Some(Part::Gossip) | None => measured_gossip(&options),
+    let [gossip, changes, zones] = report::parts(&before);
+    let part = |part, before: &str, measured: fn(&Options) -> String| {
+        if options.only.is_none_or(|only| only == part) { measured(&options) } else { before.to_owned() }
     };
-    let changes = match options.only {
-        Some(Part::Gossip) => changes_before.to_owned(),
-        Some(Part::Changes) | None => measured_changes(&options),
-    };
-    let text = gossip + &changes;
+    let text = part(Part::Gossip, gossip, measured_gossip)
+        + &part(Part::Changes, changes, measured_changes)
+        + &part(Part::Zones, zones, measured_zones);
     print!("{text}");
     match options.out.map(|path| (std::fs::write(&path, &text), path)) {
         Some((Err(error), path)) => {
@@ -122,4 +129,17 @@ fn measured_changes(options: &Options) -> String {
     };
     let stats: Vec<_> = options.nodes.iter().map(one).collect();
     report::changes(&options.nodes, timeout_ms, options.seed, &stats)
+}
+
+fn measured_zones(options: &Options) -> String {
+    let usual = (0..ZONES).map(|zone| (zone, Handshakes { cost_us: 1000, are_paced: true }));
+    let others = [(1000, false), (5000, true), (5000, false)];
+    let others = others.map(|(cost_us, are_paced)| (0, Handshakes { cost_us, are_paced }));
+    let one = |(zone, handshakes)| {
+        let began = Instant::now();
+        let stats = measure_zone(options.nodes_in_zones, zone, handshakes, options.seed);
+        eprintln!("zone {zone}, {handshakes:?}: {:.1?}, {stats:?}", began.elapsed());
+        (zone, handshakes, stats)
+    };
+    report::zones(options.nodes_in_zones, options.seed, &Vec::from_iter(usual.chain(others).map(one)))
 }

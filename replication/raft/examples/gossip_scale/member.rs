@@ -82,7 +82,7 @@ pub struct Start {
     pub record: NodeRecord,
     /// Where it keeps the group's log.
     pub directory: PathBuf,
-    /// The initial contents of `directory`; `None` for a node that was in no cluster.
+    /// The initial contents of `directory`; `None` leaves the directory as it is.
     pub past: Option<Rc<Past>>,
     /// `cluster-node-timeout`
     pub node_timeout_ms: u64,

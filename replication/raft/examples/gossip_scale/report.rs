@@ -6,12 +6,16 @@ use holdfast_cluster::registry::voters::GROUP_MEMBERS_MAX;
 
 use crate::changes::{self, Cost};
 use crate::group::Sent;
+use crate::links::Handshakes;
 use crate::measure::Stats;
 use crate::world::Traffic;
+use crate::zones;
 
-/// The two parts of a page that was written before: gossip, and changes of the registry.
-pub fn parts(page: &str) -> (&str, &str) {
-    page.split_at(page.find(CHANGES_TITLE).unwrap_or(page.len()))
+/// The three parts of a page that was written before: gossip, changes of the registry, and zones.
+pub fn parts(page: &str) -> [&str; 3] {
+    let (rest, zones) = page.split_at(page.find(ZONES_TITLE).unwrap_or(page.len()));
+    let (gossip, changes) = rest.split_at(rest.find(CHANGES_TITLE).unwrap_or(rest.len()));
+    [gossip, changes, zones]
 }
 
 /// The part about gossip: one table per node timeout.
@@ -110,6 +114,30 @@ pub fn changes(nodes: &[usize], timeout_ms: u64, seed: u64, stats: &[changes::St
     text + CHANGES_FOOT
 }
 
+/// The part about the loss and the return of a zone. Each column names the lost zone and the handshakes.
+pub fn zones(nodes: usize, seed: u64, columns: &[(usize, Handshakes, zones::Stats)]) -> String {
+    let mut text = format!(
+        "{ZONES_TITLE}{ZONES_HEAD}```\n{COMMAND} -- --only zones --nodes-in-zones {nodes} --seed {seed} --out docs/internals/gossip-scale.md\n```\n\n"
+    );
+    let mut row = |name: &str, cell: &dyn Fn(usize, Handshakes, zones::Stats) -> String| {
+        let cells =
+            Vec::from_iter(columns.iter().map(|(zone, handshakes, stats)| cell(*zone, *handshakes, *stats)));
+        let _ = writeln!(text, "| {name} | {} |", cells.join(" | "));
+    };
+    let or_never = |ms: Option<u64>| ms.map_or("not in time".to_owned(), |ms| ms.to_string());
+    row(&format!("{nodes} nodes; the lost zone"), &|zone, _, _| (zone + 1).to_string());
+    row("---", &|_, _, _| "---:".into());
+    row("processor time of a handshake at each end, ms", &|_, it, _| (it.cost_us / 1000).to_string());
+    row("with pacing", &|_, it, _| if it.are_paced { "yes" } else { "no" }.into());
+    row("loss: all nodes know all new masters after ms", &|_, _, f| or_never(f.failover_ms));
+    row("loss: longest stop of a master in another zone, ms", &|_, _, f| f.stop_at_loss_ms.to_string());
+    row("zone down: refused connections per node and second", &|_, _, f| f.refusals_per_second.to_string());
+    row("return: longest stop of a master in another zone, ms", &|_, _, f| f.stop_at_return_ms.to_string());
+    row("return: all connections up and no node suspected after ms", &|_, _, f| or_never(f.whole_ms));
+    row("return: handshakes begun", &|_, _, f| f.handshakes.to_string());
+    text + ZONES_FOOT
+}
+
 fn spread(times: &[u64]) -> String {
     let mut sorted = times.to_vec();
     sorted.sort_unstable();
@@ -206,4 +234,31 @@ const CHANGES_FOOT: &str = "
 * **A new node** gets the whole registry from one member. If all nodes were in the group, each of them would also get an entry of Raft's log that names
   all nodes.
 * **While nothing changes**, a node outside the group repeats its request after each fifth of the node timeout (0.2 to 2.5 s).
+";
+
+const ZONES_TITLE: &str = "\n## The loss and return of a zone\n";
+
+const ZONES_HEAD: &str = "
+Each node has a gossip connection to every other node, and each connection begins with a TLS handshake. When one of three zones of a cluster of 300 nodes returns,
+that makes 49,900 handshakes. This part shows whether they disturb the masters in the other two zones.
+
+The cluster core and the metadata group are the real ones, as in the previous part, with the default node timeout of 4 s. The gossip connections are a model
+(`links.rs` of the program), which takes its limits and pauses from the real code. Ten nodes share a machine with two processors. A message costs 0.03 ms of processor
+time. A handshake costs 1 ms at each end, or 5 ms on a machine that is busy with other work. These costs are assumptions. The model does not charge for the
+connections of the metadata group, for clients, or for the log that returning replicas fetch.
+
+All processes of one zone are killed, and are started again 6 s later. The measurement ends 40 s after that at the latest. A master counts as stopped while it has
+no lease or reports that the cluster is down. With the default `cluster-require-full-coverage yes`, that includes the time until the lost masters are replaced.
+";
+
+const ZONES_FOOT: &str = "
+*Pacing* (`replication/net/src/links/pacing.rs`) consists of the first three of these rules. The columns without pacing show their effect. The *essential*
+connections are those to the voters and to the members of the node's own shard.
+
+* **Established connections come first.** A node takes one step of one handshake at a time, and then processes the messages that have arrived.
+* **A node dials with at most 32 handshakes in progress**, besides the essential ones. A handshake that takes longer than 2 s no longer counts.
+* **The pause after a failed attempt grows** with the number of failing connections, from 0.2 s up to 2 s, plus a random part of up to the same length. For essential
+  connections it stays at 0.2 s. The pause ends as soon as the other node connects, so a node that restarts does not wait for it.
+* **A slow connection is not replaced early.** A new connection gets half a node timeout for its first answer. If many answers are overdue at once, a node that is
+  not a voter waits for up to two node timeouts before it replaces a connection that is not essential.
 ";

@@ -1,8 +1,10 @@
 //! The same measurements with few nodes, with limits for virtual time and bytes.
 
 use crate::changes::measure_changes;
+use crate::links::Handshakes;
 use crate::measure::{Plan, measure};
 use crate::report;
+use crate::zones::measure_zone;
 
 const TIMEOUT_MS: u64 = 5000;
 
@@ -62,10 +64,20 @@ fn every_node_has_a_change_at_once_and_the_leader_sends_it_to_few() {
 }
 
 #[test]
+fn a_zone_that_is_lost_and_returns_stops_the_other_zones_only_for_the_failover() {
+    // With few nodes, handshakes must be expensive to load the machines as much as in a large cluster.
+    let stats = measure_zone(60, 0, Handshakes { cost_us: 5000, are_paced: true }, 1);
+    let failover_ms = stats.failover_ms.expect("all masters of the zone are replaced");
+    assert!(failover_ms < 3000 && stats.stop_at_loss_ms <= failover_ms + 100, "{stats:?}");
+    assert!(stats.refusals_per_second < 50, "{stats:?}");
+    assert!(stats.stop_at_return_ms == 0 && stats.whole_ms.is_some_and(|ms| ms < 20_000), "{stats:?}");
+}
+
+#[test]
 fn the_page_has_the_programs_text_and_each_part_can_be_measured_alone() {
     let page = include_str!("../../../../docs/internals/gossip-scale.md");
-    let (gossip, changes) = report::parts(page);
-    assert_eq!(format!("{gossip}{changes}"), page);
+    let [gossip, changes, zones] = report::parts(page);
+    assert_eq!(format!("{gossip}{changes}{zones}"), page);
     let without_tables = |text: &str| {
         let is_text = |line: &&str| {
             !line.starts_with('|')
@@ -76,4 +88,5 @@ fn the_page_has_the_programs_text_and_each_part_can_be_measured_alone() {
     };
     assert_eq!(without_tables(gossip), without_tables(&report::gossip(&[], 1, &[(TIMEOUT_MS, Vec::new())])));
     assert_eq!(without_tables(changes), without_tables(&report::changes(&[], TIMEOUT_MS, 1, &[])));
+    assert_eq!(without_tables(zones), without_tables(&report::zones(0, 1, &[])));
 }

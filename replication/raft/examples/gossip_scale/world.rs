@@ -4,7 +4,7 @@
 //! failed masters are replaced. One seed determines the whole run. This world is simpler than the core's own
 //! test world, so that it can hold a thousand nodes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,7 @@ use holdfast_raft::GroupState;
 
 use crate::cluster;
 use crate::group::Group;
+use crate::links::{Handshakes, Links};
 
 /// Interval between the ticks of each driver.
 const TICK_MS: u64 = 100;
@@ -82,6 +83,8 @@ pub struct World {
     counting: Option<Traffic>,
     /// `None`: the registry never changes.
     group: Option<Group>,
+    /// `None`: connections are always up, and nothing takes processor time.
+    links: Option<Links>,
     /// When the measurement began, and this thread's CPU time then.
     counting_since: (Instant, Duration),
 }
@@ -129,6 +132,7 @@ impl World {
             seen_as: vec![0; count * count],
             counting: None,
             group,
+            links: None,
             counting_since: (Instant::now(), Duration::ZERO),
         };
         (0..count).for_each(|node| world.start(node));
@@ -159,8 +163,8 @@ impl World {
             zone: record.zone.clone(),
             incarnation: record.incarnation,
             no_failover: false,
-            follows: Vec::new(),
-            placement: None,
+            follows: vec![self.registry.nodes[&record.id].incarnation],
+            placement: self.registry.placements.get(&record.id).cloned(),
         };
         let settings = Settings { node_timeout_ms: self.timeout_ms, ..Settings::default() };
         *core = Some(Cluster::new(record.id, myself, settings, self.registry.clone(), seed));
@@ -201,11 +205,65 @@ impl World {
         self.run(REDIAL_MS);
         let id = self.nodes[node].record.id;
         for other in 0..self.nodes.len() {
-            if let Some(group) = &self.group {
-                group.note_ended(other, id);
-            }
-            self.feed(other, Input::ConnectionRefused(id));
+            self.process(other, Input::ConnectionRefused(id));
         }
+    }
+
+    /// From now on, connections need handshakes, and the nodes of a machine share its processors.
+    pub fn add_links(&mut self, handshakes: Handshakes) {
+        let ids = Vec::from_iter(self.nodes.iter().map(|node| node.record.id));
+        let mut machines: BTreeMap<&Zone, Vec<usize>> = BTreeMap::new();
+        self.nodes
+            .iter()
+            .enumerate()
+            .for_each(|(at, node)| machines.entry(&node.record.zone).or_default().push(at));
+        let mut links =
+            Links::new(handshakes, ids.clone(), machines.into_values().collect(), self.rng.next_u64());
+        for (at, id) in ids.iter().enumerate() {
+            links.set_essential(at, self.registry.essential_peers(*id));
+            ids.iter().for_each(|node| self.feed(at, Input::Link { node: *node, connected: true }));
+        }
+        self.links = Some(links);
+    }
+
+    /// The gossip connections.
+    ///
+    /// # Panics
+    /// Before [`Self::add_links`].
+    pub fn links(&self) -> &Links {
+        self.links.as_ref().expect("a world with links")
+    }
+
+    /// Ends a node's process. The other nodes notice that through their connections.
+    pub fn kill_with_links(&mut self, node: usize) {
+        self.kill(node);
+        self.group.iter_mut().for_each(|group| group.kill(node));
+        self.links.iter_mut().for_each(|links| links.kill(node));
+    }
+
+    /// Starts a new process of a node that [`Self::kill_with_links`] has ended.
+    pub fn restart_with_links(&mut self, node: usize) {
+        let record = &mut self.nodes[node].record;
+        record.incarnation = record.incarnation.later(0);
+        self.group.iter_mut().for_each(|group| group.restart(node, record.clone()));
+        if let Some(links) = &mut self.links {
+            links.start(node);
+            links.set_essential(node, self.registry.essential_peers(record.id));
+        }
+        self.start(node);
+    }
+
+    /// Whether `node` runs, and considers itself a master of slots.
+    pub fn is_master(&self, node: usize) -> bool {
+        let Node { core, record, .. } = &self.nodes[node];
+        core.as_ref().is_some_and(|core| core.registry().serves_slots(record.id))
+    }
+
+    /// Whether the master `node` would answer a client now.
+    pub fn serves(&self, node: usize) -> bool {
+        self.nodes[node].core.as_ref().is_some_and(|core| {
+            self.now_ms < core.lease_until_ms(self.now_ms) && core.view().routes.why_not_serving().is_none()
+        })
     }
 
     /// The metadata group.
@@ -317,22 +375,43 @@ impl World {
         let slot = (self.now_ms % self.in_flight.len() as u64) as usize;
         for (from, to, message) in std::mem::take(&mut self.in_flight[slot]) {
             if self.nodes[from].side == self.nodes[to].side {
-                if let Some(group) = &self.group {
-                    group.on_gossip(to, &message.header);
-                }
-                self.feed(to, Input::Received { message: Box::new(message), from_ip: None });
+                self.queue(to, Input::Received { message: Box::new(message), from_ip: None });
             }
         }
+        let progress = self.links.as_mut().map(Links::pass_millisecond).unwrap_or_default();
+        progress.sent.into_iter().for_each(|(from, to, message)| self.transmit(from, to, message));
+        progress.inputs.into_iter().for_each(|(node, input)| self.process(node, input));
         let news = self.group.as_mut().map(Group::pass_millisecond).unwrap_or_default();
         for (node, GroupState { registry, leader, voting, .. }) in news {
+            if let Some(links) = &mut self.links {
+                links.set_essential(node, registry.essential_peers(self.nodes[node].record.id));
+            }
             self.feed(node, Input::Registry(registry));
             self.feed(node, Input::Voting(voting));
             self.feed(node, Input::Leader(leader));
         }
         let phase = (self.now_ms % TICK_MS) as usize;
         for at in 0..self.ticking[phase].len() {
-            self.feed(self.ticking[phase][at], Input::Tick);
+            self.queue(self.ticking[phase][at], Input::Tick);
         }
+    }
+
+    /// Lets a node process an input as soon as the node has processor time.
+    fn queue(&mut self, node: usize, input: Input) {
+        match &mut self.links {
+            Some(links) => links.queue(node, input),
+            None => self.process(node, input),
+        }
+    }
+
+    /// Passes an input to the node's part in the metadata group, and to its core.
+    fn process(&mut self, node: usize, input: Input) {
+        match (&self.group, &input) {
+            (Some(group), Input::Received { message, .. }) => group.on_gossip(node, &message.header),
+            (Some(group), Input::ConnectionRefused(ended)) => group.note_ended(node, *ended),
+            _ => {}
+        }
+        self.feed(node, input);
     }
 
     fn feed(&mut self, node: usize, input: Input) {
@@ -350,6 +429,9 @@ impl World {
         }
         if let Some(group) = &self.group {
             out.propose.into_iter().for_each(|change| group.propose(node, change));
+        }
+        if let Some(links) = &mut self.links {
+            out.reconnect.iter().for_each(|peer| links.close(node, self.index[peer]));
         }
         for Send { to, message } in out.send {
             self.send(node, to, message);
@@ -393,11 +475,20 @@ impl World {
             counted.bytes_of[from] += size;
             counted.largest = counted.largest.max(size);
         }
+        let Some(&to) = self.index.get(&to) else { return };
+        let ready = match &mut self.links {
+            Some(links) => links.send(from, to, message),
+            None => Some(message),
+        };
+        if let Some(message) = ready {
+            self.transmit(from, to, message);
+        }
+    }
+
+    fn transmit(&mut self, from: usize, to: usize, message: Message) {
         let at = self.now_ms + 1 + self.rng.below(DELAY_MS_MAX) as u64;
         let slot = (at % self.in_flight.len() as u64) as usize;
-        if let Some(to) = self.index.get(&to) {
-            self.in_flight[slot].push((from, *to, message));
-        }
+        self.in_flight[slot].push((from, to, message));
     }
 }
 

@@ -302,7 +302,8 @@ fn in_random_layouts_no_availability_zone_ever_has_half_of_the_votes() {
             let is_alive = |id| id != node_id(dead as u8);
             // A machine stops counting when its dead voter is replaced, which may take a second step.
             let comes_to_rest = (0..4).any(|_| {
-                let voters = desired_voters(&registry, is_alive, registry.voters.iter().copied().all(is_alive));
+                let voters =
+                    desired_voters(&registry, is_alive, registry.voters.iter().copied().all(is_alive));
                 let letters = letters(&registry, &voters);
                 let has_half = |zone| letters.matches(zone).count() * 2 > voters.len();
                 assert!(!zones.chars().any(has_half), "{zones}: {letters}");
