@@ -27,7 +27,10 @@ fn a_new_cluster_survives_the_loss_of_a_zone_and_status_names_that_zone() {
         });
     };
     wait_for_status(&["nothing needs attention", "\nzones    a b c; any 1 zone may fail\n"]);
-    assert_has(&tool(&format!("config set availability-zone b --node {}", addresses[1])).unwrap_err(), &["zone"]);
+    assert_has(
+        &tool(&format!("config set availability-zone b --node {}", addresses[1])).unwrap_err(),
+        &["zone"],
+    );
     assert_eq!(cluster.nodes[1].say("CONFIG SET cluster-preferred-zone b"), "OK");
 
     assert_eq!(cluster.nodes[5].say("CONFIG SET availability-zone d"), "OK");
