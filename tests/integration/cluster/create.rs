@@ -51,6 +51,22 @@ fn a_run_is_completed_although_a_planned_master_has_handed_over() {
 }
 
 #[test]
+fn a_new_cluster_gets_the_newest_formats_although_its_founder_has_restarted() {
+    let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "restarted", 2, &[]);
+    assert!(cluster.ask(0, &["CLUSTER", "MEET", "127.0.0.1", &cluster.nodes[1].port.to_string()]).is_ok());
+    cluster.wait_until("both nodes to know each other", TIMEOUT, || {
+        (0..2).map(|node| cluster.nodes[node].say("CLUSTER INFO")).find(|it| !it.contains("known_nodes:2"))
+    });
+    cluster.kill9_all();
+    cluster.restart_all();
+    tool(&format!("cluster create {}", cluster.addresses().join(" "))).unwrap();
+    cluster.wait_until("the newest formats", TIMEOUT, || {
+        let newest = format!("\nformat_level:{}\r", holdfast_ids::FormatLevel::newest());
+        Some(cluster.ask(0, &["INFO", "everything"]).text()).filter(|info| !info.contains(&newest))
+    });
+}
+
+#[test]
 fn a_node_with_keys_is_refused_before_anything_changes() {
     let cluster = ClusterUnderTest::lone_nodes(SUITE, "keys", 2, &["--cluster-require-full-coverage", "no"]);
     assert!(cluster.ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "8191"]).is_ok());

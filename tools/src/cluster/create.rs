@@ -52,9 +52,16 @@ pub fn create(arguments: &CreateArguments, out: &mut dyn Write) -> Result<()> {
     let ask_all =
         || addresses.iter().map(|address| NodeToJoin::ask(address, login)).collect::<Result<Vec<_>>>();
     let mut nodes = retry(Duration::from_secs((*wait).into()), ask_all)?;
-    for _ in 1..ATTEMPTS_MAX {
+    let is_new = nodes.iter().flat_map(|node| &node.members).all(|line| line.slots.is_empty())
+        && nodes.iter_mut().all(|node| node.check_empty().is_ok());
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
         match attempt(&mut nodes, *replicas, out) {
-            Err(error) if is_transient(&error) => writeln!(out, "retrying: {}", error.root_cause())?,
+            Ok(()) if is_new => return use_newest_formats(&mut nodes, out),
+            Err(error) if is_transient(&error) && attempts < ATTEMPTS_MAX => {
+                writeln!(out, "retrying: {}", error.root_cause())?;
+            }
             ended => return ended,
         }
         std::thread::sleep(PAUSE);
@@ -63,7 +70,23 @@ pub fn create(arguments: &CreateArguments, out: &mut dyn Write) -> Result<()> {
              is back",
         )?;
     }
-    attempt(&mut nodes, *replicas, out)
+}
+
+/// Makes sure that a new cluster writes the newest formats. Its founder does that by itself, but not if the
+/// founder has restarted while the cluster was being formed. Only a master accepts the command.
+fn use_newest_formats(nodes: &mut [NodeToJoin], out: &mut dyn Write) -> Result<()> {
+    let mut refusals = Vec::new();
+    for node in nodes {
+        match node.client.call::<()>(&["HF.FINISHUPGRADE"]) {
+            Ok(()) => return Ok(()),
+            Err(error) => refusals.push(format!("{error:#}")),
+        }
+    }
+    Ok(writeln!(
+        out,
+        "warning: the cluster may write older data formats until you run holdfast upgrade finish: {}",
+        refusals.first().map_or("", String::as_str)
+    )?)
 }
 
 /// Takes the steps that are still missing.
