@@ -56,7 +56,9 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
         )?);
     }
     if *shard {
-        return task.run(|task| remove_shard(task, node, *copies));
+        let addresses = Vec::from_iter(members_of(&lines, master_of(&lines, node)?).map(NodeLine::address));
+        task.run(|task| remove_shard(task, node, *copies))?;
+        return task.run(|task| remove_replacements(task, &addresses));
     }
     let leaving = find(&lines, node)?;
     task.leaving.insert(leaving.id.clone());
@@ -118,6 +120,21 @@ fn remove_shard(task: &mut Task<'_>, node: &str, copies: CopiesOption) -> Result
     for line in leaving {
         remove_member(&task.cluster, &line.id, task.out)?;
         task.note_progress();
+    }
+    Ok(())
+}
+
+/// Removes the nodes that `cluster-auto-join` has admitted at the addresses of a shard's members while that
+/// shard was being removed. No more are admitted once the old members are gone.
+fn remove_replacements(task: &mut Task<'_>, addresses: &[String]) -> Result<()> {
+    let lines = task.lines()?;
+    for line in lines.iter().filter(|line| addresses.contains(&line.address())) {
+        // A replica that has moved to another shard is needed there.
+        let master = master_of(&lines, &line.id)?;
+        if master.slots.is_empty() && addresses.contains(&master.address()) {
+            task.leaving.insert(line.id.clone());
+            remove_member(&task.cluster, &line.id, task.out)?;
+        }
     }
     Ok(())
 }
