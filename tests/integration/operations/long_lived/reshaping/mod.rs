@@ -258,8 +258,9 @@ impl World {
                 _ => Ok(()),
             });
         }
-        self.clients.check();
+        // The old site is a standby now, and would answer the check's reads with older data.
         self.clients.use_ports(self.sites[1].ports());
+        self.clients.check();
         drop(service);
         self.sites.remove(0);
         soon("the end of the pair", || tool(&(from_page("standby end") + " --yes")));
