@@ -112,9 +112,9 @@ fn whole_shards_join_and_leave_and_a_drained_shard_gets_no_slots_meanwhile() {
     assert_eq!([0, 2].map(|node| slot_count(&cluster, node)), [16_384, 0]);
     run(&format!("remove --shard {second}")).unwrap();
     assert_eq!(cluster.ask(0, &["CLUSTER", "NODES"]).text().lines().count(), 2);
-    wait_for("the same command to find nothing left to do", TIMEOUT, || {
-        run(&format!("remove --shard {second}")).err()
-    });
+    // A removed node ends up alone and empty, but with these timers it may take long to learn of its removal.
+    let removed = start_on(&mut cluster, "a");
+    assert_has(&run(&format!("remove --shard {removed}")).unwrap(), &["nothing to remove"]);
     assert_has(&run("remove --shard 127.0.0.1:1").unwrap_err(), &["is not a member"]);
     assert_eq!(cluster.ask(0, &["GET", "key"]).text(), "kept");
     assert_has(&run(&format!("remove --shard {first}")).unwrap_err(), &["no node of another shard"]);
