@@ -464,14 +464,12 @@ fn safety(node: &Node, text: &mut String) {
     }
     if let Some((what, remedy)) = super::info_replication::slow_writes_problem(node) {
         line(text, format_args!("{PROBLEM_PREFIX}slow_writes:{what}{BEFORE_REMEDY}{remedy}"));
-    }
-    if let Some(percent) = node.diagnostics.long_commands.percent_if_mostly(platform::monotonic_ms()) {
+    } else if let Some(percent) = node.diagnostics.long_waits.percent_if_mostly(platform::monotonic_ms()) {
         let what = format!(
-            "long commands or scripts have run for {percent} % of the last 20 s, and other requests for their \
-             slots have had to wait"
+            "requests have waited for other clients' commands or scripts for {percent} % of the last 20 s"
         );
-        let remedy = "find them with SLOWLOG GET, and split their work (docs/operations/runbook/slow.md)";
-        line(text, format_args!("{PROBLEM_PREFIX}long_commands:{what}{BEFORE_REMEDY}{remedy}"));
+        let remedy = "find those commands with SLOWLOG GET and INFO commandstats, and split their work (docs/operations/runbook/slow.md)";
+        line(text, format_args!("{PROBLEM_PREFIX}long_waits:{what}{BEFORE_REMEDY}{remedy}"));
     }
     if let Some(why) = readiness::why_not_forwarding(node) {
         let what =

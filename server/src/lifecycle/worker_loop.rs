@@ -29,8 +29,14 @@ pub async fn run(node: Arc<Node>, mut offers: UnboundedReceiver<Offer>, is_spare
     node.stats.first_worker.get_or_init(platform::ThreadId::current);
     let scratch = RefCell::new(RunScratch::new(&node));
     let gate = ReplyGate::new(batch_sender(&node));
-    let worker =
-        Rc::new(Worker { node, gate, scratch, input: RefCell::default(), late_replies: Cell::new(0) });
+    let worker = Rc::new(Worker {
+        node,
+        gate,
+        scratch,
+        input: RefCell::default(),
+        late_replies: Cell::new(0),
+        rounds: RefCell::default(),
+    });
     let local = LocalSet::new();
     local
         .run_until(async {

@@ -1,6 +1,8 @@
 //! The data port: accepts clients, and moves bytes between their sockets and `request`. Modules in layer
 //! order, lowest first.
 
+/// Estimates how long requests wait for their worker.
+pub(crate) mod rounds;
 /// State that a worker's connections share.
 pub(crate) mod worker;
 /// Gives new connections to the workers.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use holdfast_net::links::connect::BusConnection;
 
+use super::rounds::Rounds;
 use crate::client::clients::ClientInfo;
 use crate::node::Node;
 use crate::platform;
@@ -87,6 +88,8 @@ pub struct Worker {
     /// The number of connections that are waiting for a deferred reply. For example, the reply to WAIT is
     /// deferred until replicas have acknowledged the writes.
     pub late_replies: Cell<usize>,
+    /// The worker's recent long turns, for which its other connections have waited.
+    pub rounds: RefCell<Rounds>,
 }
 
 #[cfg(test)]

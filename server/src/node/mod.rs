@@ -94,7 +94,7 @@ use crate::psync::replicas::PsyncReplicas;
 use crate::stats::counters::Stats;
 use crate::stats::hot_keys::HotKeys;
 use crate::stats::latency::Latency;
-use crate::stats::long_commands::LongCommands;
+use crate::stats::long_waits::LongWaits;
 use crate::stats::slot_costs::SlotCosts;
 use service_state::ServiceState;
 use shutdown::Shutdown;
@@ -240,8 +240,8 @@ pub struct Diagnostics {
     pub hot_keys: HotKeys,
     /// Events that took long (LATENCY).
     pub latency: Latency,
-    /// How much of the recent past long commands have taken (`holdfast status`).
-    pub long_commands: LongCommands,
+    /// How much of the recent past requests have waited for other clients' commands.
+    pub long_waits: LongWaits,
 }
 
 /// The Lua code that a node knows.

@@ -126,7 +126,7 @@ pub fn run_request(
     // The request is done, so forget its place in the blocking queue and its retry deadline.
     session.retry.queue_position = None;
     if session.retry.deadline_ms.is_some() {
-        started_ns = started_ns.saturating_sub(retry::forget(session));
+        started_ns = started_ns.saturating_sub(retry::forget(node, session));
     }
     if let (Some(call), true) = (&found, scratch.turn.is_called) {
         count_call(

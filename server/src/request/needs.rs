@@ -49,6 +49,8 @@ pub(super) struct Needs {
     pub locks_more: bool,
     /// The request visits slots that are not locked for it.
     pub visits_slots: bool,
+    /// The request runs a script or a function.
+    pub runs_script: bool,
 }
 
 impl Needs {
@@ -75,7 +77,8 @@ impl Needs {
         }
         let reads = if ids.is_empty() { Reads::Nothing } else { Reads::Keys };
         let writes = call.spec.has(Flag::Write);
-        let mut needs = Self { routed, reads, writes, locks_more: false, visits_slots: false };
+        let mut needs =
+            Self { routed, reads, writes, locks_more: false, visits_slots: false, runs_script: false };
         if !matches!(handler, Handler::Data(_)) {
             needs.add_what_few_need(node, call, ids)?;
         }
@@ -112,7 +115,14 @@ impl Needs {
 
     /// The needs of a WATCH whose keys were routed to this node.
     pub fn for_watch(routed: Routed) -> Self {
-        Self { routed, reads: Reads::OnlyWatches, writes: false, locks_more: false, visits_slots: false }
+        Self {
+            routed,
+            reads: Reads::OnlyWatches,
+            writes: false,
+            locks_more: false,
+            visits_slots: false,
+            runs_script: false,
+        }
     }
 
     /// Checks the commands of a transaction, each as if it ran alone, and makes room for all of them.
@@ -183,6 +193,7 @@ impl Needs {
             }
             _ => {}
         }
+        self.runs_script |= matches!(handler, Handler::Script(command) if command.runs());
         self.locks_more |= scripting::changes_libraries(call);
         self.writes |= spec.has(Flag::Write) || handler.runs_writing_script() && !node.is_replica();
         self.visits_slots |= handler.visits_slots() || call.id == CommandId::Clusterscan;

@@ -77,6 +77,8 @@ pub(super) enum Stop {
     /// the voters, or a slot is moving, or a long script holds the slot. The request has changed nothing, and
     /// is retried shortly, for a limited time (`retry.rs`).
     TryAgain,
+    /// Like `TryAgain`, for a script that lets the requests go first that have waited for an earlier script.
+    GiveWay,
     /// Like `TryAgain`, but the request is retried when this future completes.
     Wait(Delay),
 }

@@ -31,10 +31,10 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
     match stop {
         Stop::Refused(error) => Err(error),
         Stop::Wait(released) => {
-            forget(session);
+            forget(node, session);
             Ok(released)
         }
-        Stop::TryAgain => {
+        Stop::TryAgain | Stop::GiveWay => {
             let now_ms = platform::monotonic_ms();
             let timeout_ms = TIMEOUT_MS
                 .max(2 * config.cluster_node_timeout)
@@ -54,11 +54,17 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
             if now_ms < deadline_ms {
                 let waited_ms = timeout_ms.saturating_sub(deadline_ms - now_ms);
                 let delay_ms = (waited_ms / 20).clamp(TRY_AGAIN_MS.0, TRY_AGAIN_MS.1);
-                if is_script_running {
-                    session.retry.has_waited_for_script = true;
-                    return Ok(Box::pin(node.lua.waiters.wait(delay_ms)));
+                let gives_way = matches!(stop, Stop::GiveWay);
+                if !gives_way && !is_script_running {
+                    return Ok(Box::pin(platform::sleep_ms(delay_ms)));
                 }
-                return Ok(Box::pin(platform::sleep_ms(delay_ms)));
+                let waiters = &node.lua.waiters;
+                let wait = *session.retry.script_wait.get_or_insert_with(|| waiters.begin_wait());
+                return Ok(if gives_way {
+                    Box::pin(waiters.give_way(wait))
+                } else {
+                    Box::pin(waiters.wait(wait, delay_ms))
+                });
             }
             let text = "TRYAGAIN The request has waited too long for a slot, an index or this node's role, and has not run";
             Err(CommandError::Text(text.into()))
@@ -69,17 +75,20 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
 /// Forgets the earlier attempts of a request. Returns how long another thread has worked on the request's
 /// reply, in ns.
 #[cold]
-pub(super) fn forget(session: &mut Session) -> u64 {
+pub(super) fn forget(node: &Node, session: &mut Session) -> u64 {
     session.retry.deadline_ms = None;
-    session.retry.has_waited_for_script = false;
+    if let Some(wait) = session.retry.script_wait.take() {
+        let now_ms = platform::monotonic_ms();
+        node.diagnostics.long_waits.note(now_ms, now_ms - wait.began_ms);
+    }
     session.retry.long_search.take().map_or(0, |search| search.took_ns)
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::node::testing::TestNode;
+    use crate::node::testing::{TestClient, TestNode};
     use crate::request::Outcome;
-    use crate::request::outcome::Stop;
+    use crate::request::outcome::{Delay, Stop};
 
     #[test]
     fn a_request_is_tried_for_longer_than_the_voters_may_stand_still() {
@@ -99,24 +108,45 @@ mod tests {
         assert!(matches!(client.request("SET k v"), Outcome::RetryAfter(_)));
     }
 
+    /// Makes the client's next request wait for a long script.
+    fn wait_for_script(test: &TestNode, client: &mut TestClient) -> Delay {
+        let _script = test.node.lua.scripts.begin_long_work();
+        super::delay(&test.node, Stop::TryAgain, &mut client.session, &test.node.config.snapshot()).unwrap()
+    }
+
     #[test]
-    fn a_new_script_gives_way_to_a_request_that_has_waited_for_a_long_one() {
+    fn a_script_gives_way_to_the_requests_that_have_waited_for_longer() {
+        // After its first run in a cluster, the script is known to use one slot only.
+        const SCRIPT: &str = "EVAL return(1) 1 key";
+        for test in [TestNode::standalone(), TestNode::cluster()] {
+            let [mut older, mut younger, mut new] = [test.client(), test.client(), test.client()];
+            assert_eq!(new.call(SCRIPT), "1");
+            let delay_of_older = wait_for_script(&test, &mut older);
+            drop(wait_for_script(&test, &mut younger));
+            let woken_ms = crate::platform::monotonic_ms();
+            test.node.lua.waiters.wake();
+            let outcomes = [&mut new, &mut younger].map(|client| client.request(SCRIPT));
+            // On a busy machine, the priority may have run out.
+            if crate::platform::monotonic_ms() < woken_ms + 50 {
+                assert!(outcomes.iter().all(|outcome| matches!(outcome, Outcome::RetryAfter(_))));
+            }
+            drop(delay_of_older);
+            assert_eq!(older.call(SCRIPT), "1", "the scripts that gave way are younger");
+        }
+    }
+
+    #[test]
+    fn a_node_reports_a_problem_when_requests_wait_for_scripts_most_of_the_time() {
         let test = TestNode::standalone();
-        let (mut waiter, mut scripter) = (test.client(), test.client());
-        let script = test.node.lua.scripts.begin_long_work();
-        let Ok(delay) =
-            super::delay(&test.node, Stop::TryAgain, &mut waiter.session, &test.node.config.snapshot())
-        else {
-            panic!("the request is retried");
-        };
-        drop(script);
-        test.node.lua.waiters.wake();
-        let woken_ms = crate::platform::monotonic_ms();
-        let gives_way = matches!(scripter.request("EVAL return(1) 0"), Outcome::RetryAfter(_));
-        assert!(gives_way || crate::platform::monotonic_ms() > woken_ms + 50, "the priority is still valid");
-        assert_eq!(waiter.call("EVAL return(2) 0"), "2");
-        drop(delay);
-        assert_eq!(scripter.call("EVAL return(1) 0"), "1");
+        let mut client = test.client();
+        let waits = &test.node.diagnostics.long_waits;
+        drop(wait_for_script(&test, &mut client));
+        crate::platform::block_thread_us(300_000);
+        assert_eq!(client.call("SET key 1"), "OK");
+        assert!(!client.call("INFO safety").contains("problem_long_waits:"));
+        // The test does not wait for the other 9.8 s, so they lie in the future.
+        waits.note(crate::platform::monotonic_ms() + 10_000, 9800);
+        assert!(client.call("INFO safety").contains("problem_long_waits:"));
     }
 
     #[test]

@@ -103,6 +103,11 @@ impl RunScratch {
         permission::follow_users(node, session, self.turn.clock.now_ns)
     }
 
+    /// The latest reading of the monotonic clock in this turn.
+    pub fn now_ns(&self) -> u64 {
+        self.turn.clock.now_ns
+    }
+
     /// Whether the turn has used up its time, so that the connection must yield to other clients.
     pub fn is_long(&self) -> bool {
         const TURN_NS_MAX: u64 = 2_000_000;

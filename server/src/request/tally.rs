@@ -99,6 +99,5 @@ pub(super) fn note_cost(
     if nanoseconds >= MILLISECOND {
         let event = if call.spec.has(Flag::Fast) { "fast-command" } else { "command" };
         node.diagnostics.latency.add_if_slow(event, nanoseconds / MILLISECOND);
-        node.diagnostics.long_commands.note(crate::platform::monotonic_ms(), nanoseconds / MILLISECOND);
     }
 }

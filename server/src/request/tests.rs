@@ -131,21 +131,6 @@ fn a_request_is_slow_from_the_thresholds_on() {
     assert_eq!(noted(2_000_000), (2, Some(("fast-command", 2))));
 }
 
-#[test]
-fn a_node_reports_a_problem_when_long_commands_run_most_of_the_time() {
-    let test = TestNode::standalone();
-    let mut client = test.client();
-    let mut has_problem = || client.call("INFO safety").contains("problem_long_commands:");
-    let call = Call::new(CommandId::Get, CommandId::Get.spec(), &[b"GET", b"k"]);
-    note_cost(&test.node, &test.client().session, &call, 3_000_000_000, 0);
-    assert!(!has_problem(), "a single long command is no problem");
-    // The test does not wait for the other commands, so their ends lie in the future.
-    for later_ms in [3000, 6000, 9000] {
-        test.node.diagnostics.long_commands.note(platform::monotonic_ms() + later_ms, 3000);
-    }
-    assert!(has_problem());
-}
-
 /// A request is checked against the routes, and then waits for its slot while the routes change.
 #[test]
 fn keys_are_watched_only_where_they_are_served() {

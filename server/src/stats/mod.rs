@@ -10,5 +10,5 @@ pub mod slot_costs;
 pub mod hot_keys;
 /// Events that took long (LATENCY).
 pub mod latency;
-/// How much of the recent past long commands have taken.
-pub mod long_commands;
+/// How much of the recent past requests have waited for other clients' commands.
+pub mod long_waits;

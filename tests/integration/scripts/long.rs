@@ -1,5 +1,9 @@
 //! Scripts that have much to do: their time, their memory, and the ways to end them.
 
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use holdfast_harness::client::Client;
 use holdfast_harness::cluster::Suite;
 use holdfast_harness::process::Node;
@@ -97,6 +101,33 @@ fn a_client_that_sends_long_scripts_without_a_pause_does_not_starve_the_others()
         let sees_all_writes = |_| scripter.call(&["EVAL", SCRIPT, "1", "list"]).flat() == all_writes;
         assert!((0..4 * WRITES).any(sees_all_writes), "most scripts are followed by a write");
     });
+}
+
+#[test]
+fn scripts_that_give_way_still_run_when_their_client_has_closed_its_side() {
+    const SCRIPT: &str = "local began = os.clock() while os.clock() - began < 0.15 do end \
+                          return redis.call('incr', KEYS[1])";
+    let node = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
+    let mut scripter = TcpStream::connect(node.address()).unwrap();
+    let is_done = AtomicBool::new(false);
+    let mut replies = String::new();
+    std::thread::scope(|scope| {
+        for mut reader in [node.client(), node.client()] {
+            let is_done = &is_done;
+            scope.spawn(move || {
+                while !is_done.load(Ordering::Relaxed) {
+                    reader.say("GET count");
+                }
+            });
+        }
+        let sent = scripter
+            .write_all(format!("EVAL \"{SCRIPT}\" 1 count\r\n").repeat(4).as_bytes())
+            .and_then(|()| scripter.shutdown(Shutdown::Write))
+            .and_then(|()| scripter.read_to_string(&mut replies));
+        is_done.store(true, Ordering::Relaxed);
+        sent.unwrap();
+    });
+    assert_eq!(replies, ":1\r\n:2\r\n:3\r\n:4\r\n");
 }
 
 #[test]

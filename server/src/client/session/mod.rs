@@ -197,10 +197,19 @@ pub struct RetryState {
     pub deadline_ms: Option<u64>,
     /// The search that the next request waits for. It is set only while the retry deadline is set.
     pub long_search: Option<Box<LongSearch>>,
-    /// The next request has waited for a long script. It is set only while the retry deadline is set.
-    pub has_waited_for_script: bool,
+    /// The next request's wait for long scripts. It is set only while the retry deadline is set.
+    pub script_wait: Option<ScriptWait>,
     /// What MONITOR has shown of the current request.
     pub monitor_lines: MonitorLines,
+}
+
+/// A request's wait for other clients' long scripts.
+#[derive(Clone, Copy)]
+pub struct ScriptWait {
+    /// Orders the waiting requests: a lower ticket has waited for longer.
+    pub ticket: u64,
+    /// When the wait began (monotonic clock, ms).
+    pub began_ms: u64,
 }
 
 /// What the commands of one script or transaction share.

@@ -26,6 +26,7 @@ use crate::client::forwarding::messages::{Carried, Start};
 use crate::client::session::{ReplyMode, Session};
 use crate::client::stream::{FromClient, ToClient};
 use crate::config::{CertificateUser, Config};
+use crate::net::rounds::LastTurn;
 use crate::platform::{self, ClientStream};
 use crate::request::reply_gate::Outlet;
 use crate::request::{Delay, LaterReply};
@@ -128,6 +129,7 @@ pub async fn run_session(
         input_is_over: false,
         has_closed_its_side: false,
         holds_mail: false,
+        last_turn: LastTurn::default(),
     };
     let ended = match Box::pin(connection.begin(start)).await {
         Ok(()) => connection.run().await,
@@ -179,6 +181,7 @@ struct Connection {
     /// Whether messages from other clients must wait, so that they do not overtake a reply that is held back.
     /// See [`LaterReply::is_held`].
     holds_mail: bool,
+    last_turn: LastTurn,
 }
 
 /// What woke the connection's task.

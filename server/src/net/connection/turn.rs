@@ -20,6 +20,11 @@ impl Connection {
         self.session.info.memory.query_buffer_bytes.store(self.unread.len(), Ordering::Relaxed);
         client_memory::keep_to_limit(&self.worker.node.clients, scratch.config(), &self.session.info);
         scratch.begin_turn();
+        let began_ns = scratch.now_ns();
+        if self.worker.rounds.borrow().are_busy(began_ns) {
+            let waited_ns = self.worker.rounds.borrow_mut().begin_turn(&mut self.last_turn);
+            self.worker.node.diagnostics.long_waits.note(began_ns / 1_000_000, waited_ns / 1_000_000);
+        }
         scratch.turn_state.begin();
         if !scratch.follow_users(&self.worker.node, &mut self.session)
             || self.session.info.killed.load(Ordering::Relaxed)
@@ -97,6 +102,9 @@ impl Connection {
             }
         };
         drop(batch);
+        if scratch.is_long() {
+            self.worker.rounds.borrow_mut().end_long_turn(&mut self.last_turn, began_ns, scratch.now_ns());
+        }
         scratch.end_turn(&self.worker.node, &self.session);
         scratch.turn_state.end();
         drop(output);

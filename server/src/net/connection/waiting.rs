@@ -48,9 +48,8 @@ impl Connection {
     /// * The client closes its side right after the request, as `nc` does, and the request only waits for a
     ///   script.
     pub(super) fn does_close_end_retries(&self, since_ms: u64) -> bool {
-        let is_early = platform::monotonic_ms() - since_ms < HALF_CLOSE_MS
-            && self.session.retry.deadline_ms.is_some()
-            && self.worker.node.lua.scripts.has_long_running();
+        let is_early =
+            platform::monotonic_ms() - since_ms < HALF_CLOSE_MS && self.session.retry.script_wait.is_some();
         !self.input_is_over && !is_early
     }
 

@@ -162,11 +162,14 @@ fn roll_back(
 ) -> Result<(), Stop> {
     let is_run_again = matches!(error, CommandError::RunAgain(_));
     if data.has_changes() {
-        let _long = node.lua.scripts.begin_long_work();
+        let long_work = node.lua.scripts.begin_long_work();
         // Truncate the text for the log, because a script can choose it.
         let why: String = error.to_string().chars().take(200).collect();
         let client = session.info.id;
-        if let Err(failure) = node.store.roll_back(data) {
+        let rolled_back = node.store.roll_back(data);
+        drop(long_work);
+        node.lua.waiters.wake();
+        if let Err(failure) = rolled_back {
             // Do not end the process: memory may hold the only valid copy of these slots.
             tracing::error!(client, why, %failure, "a transaction or script cannot be rolled back: the changes that it has already made remain");
             let text = format!(
