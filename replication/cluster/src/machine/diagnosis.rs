@@ -306,20 +306,19 @@ impl Cluster {
         }
         let Diagnosis { echoes, replica_echoes, .. } = &self.diagnosis;
         let delay = self.diagnosis.delays.replicas.iter().find(|delay| delay.node == replica);
-        // A replica that has written the whole log is waiting for its own sync, and not for the network.
-        let awaits_own_sync = delay.is_some_and(|delay| delay.stalled_ms > 0 && delay.owed_bytes == 0);
         let is_worse_than_third_machine = replica_echoes.do_fail(now_ms)
             && echoes.have_carried(self.fetches_to_blame())
             && !self.is_behind_full_link(now_ms, replica);
-        let is_at_fault = awaits_own_sync || is_worse_than_third_machine;
         let do_echoes_accuse = |count| {
-            is_only_replica && is_at_fault && echoes.have_passed_unlike(replica_echoes, now_ms, count)
+            is_only_replica
+                && is_worse_than_third_machine
+                && echoes.have_passed_unlike(replica_echoes, now_ms, count)
         };
         let holds_writes_up = self.are_waits_caused_outside(now_ms, delay.map_or(0, |delay| delay.waited_ms));
         let admits_stalls = report.is_some_and(|report| report.stalls) && !echoes.is_link_unreliable(now_ms);
         // A replica that makes progress may be slow only because no path from this machine is any faster.
-        let is_accused_of_waits = do_echoes_accuse(ECHOES_FOR_RELAPSES)
-            && (awaits_own_sync || echoes.have_carried_fast(self.fetches_to_blame()));
+        let is_accused_of_waits =
+            do_echoes_accuse(ECHOES_FOR_RELAPSES) && echoes.have_carried_fast(self.fetches_to_blame());
         if holds_writes_up && (admits_stalls || is_accused_of_waits) {
             return Blame::Chronic;
         }

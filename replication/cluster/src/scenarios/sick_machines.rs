@@ -173,12 +173,14 @@ fn a_master_steps_down_if_its_echoes_are_refused_although_the_voters_run() {
 }
 
 #[test]
-fn a_replica_that_passes_its_echoes_is_still_blamed_if_it_owes_only_a_sync() {
+fn a_replica_that_owes_only_a_sync_is_not_blamed_unless_its_echoes_fail() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
-    delay_replicas(&mut w, 3000, 0);
+    delay_replicas(&mut w, 3000, 12_000);
     w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas[0].owed_bytes = 0;
-    w.run(1500);
-    assert_eq!(blame_of_replica_4(&w), Blame::Proven);
+    // The master's machine may have lost the acknowledgement of the sync.
+    assert_eq!(w.run_until(10_000, |w| blame_of_replica_4(w) != Blame::Unproven), None);
+    hold_up_replica_4(&mut w);
+    assert!(w.run_until(2000, |w| blame_of_replica_4(w) == Blame::Chronic).is_some());
 }
 
 #[test]
