@@ -54,6 +54,12 @@ const FETCH_MS: u64 = 130;
 const FAST_FETCH_MS: u64 = 32;
 /// An echo with few fetches is fast within this time, which is less than a slow acknowledgement takes.
 const FAST_MS_MIN: u64 = 200;
+/// The fetches of a *rate test* (1 MiB). That is an echo which shows whether the path to a third machine is
+/// clearly faster than the path to a slow replica.
+pub const RATE_TEST_FETCHES: u8 = 16;
+/// This many rate tests in a row must be fast. A traffic limit with a token bucket lets the first megabytes
+/// through at full speed.
+const FAST_RATE_TESTS_MIN: u32 = 4;
 
 /// An echo to send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -108,6 +114,15 @@ pub enum EchoOutcome {
     Refused,
 }
 
+/// What a series of echoes without a failure has shown about the link's speed.
+#[derive(Clone, Copy, Default, Debug)]
+struct Speed {
+    has_fast_echo: bool,
+    has_answered_rate_test: bool,
+    /// How many of the latest rate tests were fast, without a slower one in between.
+    fast_rate_tests: u32,
+}
+
 /// This node's recent echoes.
 #[derive(Clone, Default, Debug)]
 pub struct Echoes {
@@ -124,10 +139,12 @@ pub struct Echoes {
     refused_ms: Option<core::ops::RangeInclusive<u64>>,
     sent: usize,
     passes_in_a_row: u32,
-    /// The largest number of fetches among the echoes that `passes_in_a_row` counts.
-    longest_pass: u8,
-    /// Like `longest_pass`, for the fast echoes only.
-    longest_fast_pass: u8,
+    /// What the echoes that `passes_in_a_row` counts have shown about the link's speed.
+    speed: Speed,
+    /// The running echo is a rate test.
+    is_rate_test: bool,
+    /// The last echo was a rate test that was answered late.
+    was_rate_test_late: bool,
     losses_in_a_row: u32,
     /// When echoes were late or lost.
     failures_ms: VecDeque<u64>,
@@ -179,6 +196,7 @@ impl Echoes {
         self.sent += 1;
         self.began_ms = now_ms;
         self.fetches = fetches;
+        self.is_rate_test = false;
         // Further fetches get no time for round trips, because they are all requested at once. With such
         // time, a distant voter would make any rate look fast.
         let fast_ms = FAST_MS_MIN.max(u64::from(fetches) * FAST_FETCH_MS);
@@ -190,6 +208,18 @@ impl Echoes {
         Some(Echo { to, timeout_ms, purpose, fetches, pass_ms, accept_ms: pass_ms })
     }
 
+    /// Marks the echo that has just begun as a rate test. Its lateness is no fault of this node's link,
+    /// because the link of the third machine may be the slow one.
+    pub fn mark_as_rate_test(&mut self) {
+        self.is_rate_test = true;
+    }
+
+    /// Whether the next echo may be a rate test. A late one is followed by a short echo, which shows whether
+    /// this node's link is faulty.
+    pub fn may_test_rate(&self) -> bool {
+        !self.was_rate_test_late
+    }
+
     /// Notes the outcome of the running echo.
     pub fn end(&mut self, now_ms: u64, outcome: EchoOutcome) {
         let Some(passes_until_ms) = self.passes_until_ms.take() else { return };
@@ -199,15 +229,22 @@ impl Echoes {
         }
         self.ended_ms = now_ms;
         self.losses_in_a_row = if outcome == EchoOutcome::Lost { self.losses_in_a_row + 1 } else { 0 };
-        if outcome == EchoOutcome::Answered && now_ms <= passes_until_ms {
-            if self.passes_in_a_row == 0 {
-                self.longest_pass = 0;
-                self.longest_fast_pass = 0;
-            }
-            self.longest_pass = self.longest_pass.max(self.fetches);
-            if now_ms <= self.is_fast_until_ms {
-                self.longest_fast_pass = self.longest_fast_pass.max(self.fetches);
-            }
+        let is_answered = outcome == EchoOutcome::Answered;
+        let is_fast = now_ms <= self.is_fast_until_ms;
+        if self.passes_in_a_row == 0 {
+            self.speed = Speed::default();
+        }
+        self.speed.has_fast_echo |= is_answered && is_fast;
+        if is_answered && self.is_rate_test {
+            self.speed.has_answered_rate_test = true;
+            self.speed.fast_rate_tests = if is_fast { self.speed.fast_rate_tests + 1 } else { 0 };
+        }
+        self.was_rate_test_late = is_answered && self.is_rate_test && now_ms > passes_until_ms;
+        if self.was_rate_test_late {
+            self.fetches = 1;
+            return;
+        }
+        if is_answered && now_ms <= passes_until_ms {
             self.passes_in_a_row += 1;
             self.passed_ms = Some(now_ms);
             self.has_last_failed = false;
@@ -279,15 +316,19 @@ impl Echoes {
             && !self.are_crowded_out(now_ms)
     }
 
-    /// Whether an echo with at least this many fetches has passed since the last failure.
-    pub fn have_carried(&self, fetches: u8) -> bool {
-        self.passes_in_a_row > 0 && self.longest_pass >= fetches
+    /// Whether a fast echo has passed since the last failure.
+    pub fn has_one_been_fast(&self) -> bool {
+        self.passes_in_a_row > 0 && self.speed.has_fast_echo
     }
 
-    /// Like [`Self::have_carried`], and that echo was clearly faster than the log is on its way to a slow
-    /// replica.
-    pub fn have_carried_fast(&self, fetches: u8) -> bool {
-        self.passes_in_a_row > 0 && self.longest_fast_pass >= fetches
+    /// Whether a rate test was answered since the last failure, however late.
+    pub fn has_rate_test_ended(&self) -> bool {
+        self.passes_in_a_row > 0 && self.speed.has_answered_rate_test
+    }
+
+    /// Whether the latest rate tests show a lasting rate that is clearly above that of a slow replica.
+    pub fn is_rate_high(&self) -> bool {
+        self.passes_in_a_row > 0 && self.speed.fast_rate_tests >= FAST_RATE_TESTS_MIN
     }
 
     /// The number of fetches of the last echo, if that echo has passed and no other one is running.
@@ -416,9 +457,43 @@ mod tests {
             let mut echoes = Echoes::default();
             echoes.begin(100_000, &[node_id(3)], EchoPurpose::OwnLink, 16, |_| 80);
             echoes.end(100_000 + 9 * 80 + transfer_ms, EchoOutcome::Answered);
-            assert!(echoes.have_carried(16));
-            assert_eq!(echoes.have_carried_fast(16), is_fast);
+            assert_eq!(echoes.has_one_been_fast(), is_fast);
         }
+    }
+
+    /// Runs rate tests that take these times, one after the other.
+    fn test_rate(echoes: &mut Echoes, now_ms: &mut u64, times_ms: &[u64]) {
+        for took_ms in times_ms {
+            echoes.begin(*now_ms, &[node_id(3)], EchoPurpose::OwnLink, RATE_TEST_FETCHES, |_| 1);
+            echoes.mark_as_rate_test();
+            *now_ms += took_ms;
+            echoes.end(*now_ms, EchoOutcome::Answered);
+        }
+    }
+
+    #[test]
+    fn the_first_burst_of_a_token_bucket_does_not_show_a_high_rate() {
+        let mut echoes = Echoes::default();
+        let mut now_ms = 100_000;
+        for took_ms in [10, 10, 10, 1700, 10, 1700, 10, 10, 10] {
+            test_rate(&mut echoes, &mut now_ms, &[took_ms]);
+            assert!(!echoes.is_rate_high());
+        }
+        test_rate(&mut echoes, &mut now_ms, &[10]);
+        assert!(echoes.is_rate_high());
+    }
+
+    #[test]
+    fn late_rate_tests_do_not_count_against_the_own_link() {
+        let mut echoes = Echoes::default();
+        let mut now_ms = 100_000;
+        for _ in 0..FAILURES_MIN {
+            send(&mut echoes, &mut now_ms, &[Some(5)]);
+            assert!(echoes.may_test_rate());
+            test_rate(&mut echoes, &mut now_ms, &[2800]);
+            assert!(!echoes.may_test_rate());
+        }
+        assert!(echoes.have_passed(now_ms, 3) && echoes.has_rate_test_ended() && !echoes.is_rate_high());
     }
 
     #[test]

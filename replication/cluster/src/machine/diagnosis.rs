@@ -23,8 +23,8 @@
 //!
 //! An echo to the replica competes with the log, and an echo to a third machine does not. If the master's
 //! machine limits the traffic to each destination, only the echo to the replica fails. So the master blames
-//! the replica only after the third machine has fetched as much as the replica has yet to receive. If
-//! the replica is slow but makes progress, the third machine must also have fetched that data clearly faster.
+//! a replica with a large backlog only after the third machine has fetched several megabytes at a rate that
+//! is clearly higher than a slow replica's.
 //!
 //! If the echoes to the third machine and to the replica all pass, neither machine is to blame. New
 //! connections work then, so the master asks the replica to reconnect.
@@ -35,7 +35,7 @@ use holdfast_ids::{FormatLevel, NodeId, ShardId, Zone};
 
 use super::Cluster;
 use super::under_way::Diagnosis;
-use crate::election::echoes::{EchoOutcome, EchoPurpose, FETCH_BYTES};
+use crate::election::echoes::{EchoOutcome, EchoPurpose, FETCH_BYTES, RATE_TEST_FETCHES};
 use crate::gossip::view::Health;
 use crate::in_sync::WriteAck;
 use crate::in_sync::evidence::{Blame, CommitDelays, Verdict, Verdicts};
@@ -58,9 +58,9 @@ const ECHOES_FOR_RECONNECT: u32 = 2;
 /// If the log has stalled for this long although the replica fails no echo, then reconnecting has not helped.
 /// The next record may be larger than any connection can carry, so the echoes become as large as the backlog.
 const LONG_ECHOES_FROM_MS: u64 = 5000;
-/// The most fetches (1 MiB) that an echo needs before a replica is blamed, however large the backlog is.
-/// Longer echoes would keep writes waiting for a faulty replica.
-const FETCHES_TO_BLAME_MAX: u8 = 16;
+/// A replica with a large backlog that has made no progress at all for this long is blamed even if the path
+/// to a third machine is slow. A traffic limit on the master's machine would have let something through.
+const DEAD_PATH_MS: u64 = 10_000;
 /// A voter that was heard within this time is running.
 const RUNNING_HEARD_MS: u64 = 1000;
 /// Echoes are sent while writes have waited at least this long for all replicas lately.
@@ -191,33 +191,36 @@ impl Cluster {
 
     /// Sends an echo to the next of `partners`.
     fn send_echo(&mut self, now_ms: u64, partners: &[NodeId], out: &mut Outputs) {
-        let fetches = self.fetches_of_next_echo(now_ms);
+        let is_rate_test = self.diagnosis.replica_echoes.do_fail(now_ms)
+            && self.only_replica().is_some()
+            && self.has_had_large_backlog()
+            && self.diagnosis.echoes.may_test_rate();
+        let fetches = if is_rate_test { RATE_TEST_FETCHES } else { self.fetches_of_next_echo(now_ms) };
         let table = &self.table;
         let usual_ms = |voter| table.get(voter).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
         if let Some(echo) =
             self.diagnosis.echoes.begin(now_ms, partners, EchoPurpose::OwnLink, fetches, usual_ms)
         {
+            if is_rate_test {
+                self.diagnosis.echoes.mark_as_rate_test();
+            }
             self.diagnosis.echo_job = Some(self.start_work(Work::Echo(echo), out));
         }
     }
 
-    /// How many fetches the next echo to a third machine needs. One is enough, unless the replica may have to
-    /// be blamed or [`LONG_ECHOES_FROM_MS`] applies.
+    /// How many fetches the next echo to a third machine needs, unless it is a rate test. One is enough,
+    /// unless [`LONG_ECHOES_FROM_MS`] applies.
     fn fetches_of_next_echo(&self, now_ms: u64) -> u8 {
         let Diagnosis { delays, replica_echoes, .. } = &self.diagnosis;
-        if replica_echoes.do_fail(now_ms) {
-            return if self.only_replica().is_some() { self.fetches_to_blame() } else { 1 };
-        }
-        if delays.all_stalled_ms() <= LONG_ECHOES_FROM_MS {
+        if replica_echoes.do_fail(now_ms) || delays.all_stalled_ms() <= LONG_ECHOES_FROM_MS {
             return 1;
         }
         u8::try_from(1 + delays.all_owed_bytes().div_ceil(FETCH_BYTES)).unwrap_or(u8::MAX)
     }
 
-    /// How many fetches an echo to a third machine must have carried before the only replica is blamed.
-    fn fetches_to_blame(&self) -> u8 {
-        let for_backlog = self.diagnosis.peak_backlog.bytes().div_ceil(FETCH_BYTES);
-        u8::try_from(for_backlog).unwrap_or(u8::MAX).clamp(1, FETCHES_TO_BLAME_MAX)
+    /// Whether the replicas have lately lacked more of the log than a short echo carries.
+    fn has_had_large_backlog(&self) -> bool {
+        self.diagnosis.peak_backlog.bytes() > FETCH_BYTES
     }
 
     fn hears_no_other_machine(&self, now_ms: u64) -> bool {
@@ -306,8 +309,12 @@ impl Cluster {
         }
         let Diagnosis { echoes, replica_echoes, .. } = &self.diagnosis;
         let delay = self.diagnosis.delays.replicas.iter().find(|delay| delay.node == replica);
+        let is_path_dead = delay.is_some_and(|delay| delay.stalled_ms > DEAD_PATH_MS);
+        let is_no_traffic_limit = !self.has_had_large_backlog()
+            || echoes.is_rate_high()
+            || is_path_dead && echoes.has_rate_test_ended();
         let is_worse_than_third_machine = replica_echoes.do_fail(now_ms)
-            && echoes.have_carried(self.fetches_to_blame())
+            && is_no_traffic_limit
             && !self.is_behind_full_link(now_ms, replica);
         let do_echoes_accuse = |count| {
             is_only_replica
@@ -317,8 +324,7 @@ impl Cluster {
         let holds_writes_up = self.are_waits_caused_outside(now_ms, delay.map_or(0, |delay| delay.waited_ms));
         let admits_stalls = report.is_some_and(|report| report.stalls) && !echoes.is_link_unreliable(now_ms);
         // A replica that makes progress may be slow only because no path from this machine is any faster.
-        let is_accused_of_waits =
-            do_echoes_accuse(ECHOES_FOR_RELAPSES) && echoes.have_carried_fast(self.fetches_to_blame());
+        let is_accused_of_waits = do_echoes_accuse(ECHOES_FOR_RELAPSES) && echoes.has_one_been_fast();
         if holds_writes_up && (admits_stalls || is_accused_of_waits) {
             return Blame::Chronic;
         }
@@ -395,8 +401,8 @@ impl Cluster {
         let is_link_full = echoes.are_crowded_out(now_ms) && delays.all_waited_ms() > FREQUENT_MS;
         let is_slowest_to_blame = || match self.blame(now_ms, shard, own, slowest) {
             Blame::Unproven => false,
-            // This verdict needs no fast path to a third machine, so it says nothing about a replica that is
-            // slow but makes progress.
+            // This verdict may rest on a stall alone, and then says nothing about a replica that is slow but
+            // makes progress.
             Blame::Proven => {
                 delays.replicas.iter().any(|delay| delay.node == slowest && delay.stalled_ms > FREQUENT_MS)
             }

@@ -62,7 +62,7 @@ fn the_only_replica_is_blamed_for_a_stall_when_echoes_to_a_third_machine_pass() 
     delay_replicas(&mut w, 3000, 0);
     w.run(400);
     assert_eq!(blame_of_replica_4(&w), Blame::Unproven, "two echoes may pass by luck");
-    w.run(1000);
+    w.run(1400);
     assert_eq!((blame_of_replica_4(&w), w.master_of(1, 2)), (Blame::Proven, 1));
 }
 
@@ -148,6 +148,20 @@ fn an_echo_that_is_late_now_and_then_does_not_protect_a_replica_whose_echoes_all
     w.run(300);
     w.nodes.get_mut(&node_id(1)).unwrap().fetch_ms = 0;
     assert!(w.run_until(10_000, |w| blame_of_replica_4(w) == Blame::Chronic).is_some());
+}
+
+#[test]
+fn a_slow_path_to_the_third_machine_protects_a_stalled_replica_but_not_for_ever() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    hold_up_replica_4(&mut w);
+    // At 3 Mbit/s, short echoes pass, and rate tests are late.
+    w.nodes.get_mut(&node_id(1)).unwrap().fetch_ms = 175;
+    delay_replicas(&mut w, 3000, 12_000);
+    let has_changed = |w: &World| w.master_of(1, 2) != 1 || blame_of_replica_4(w) != Blame::Unproven;
+    assert_eq!(w.run_until(30_000, has_changed), None);
+    delay_replicas(&mut w, 11_000, 12_000);
+    assert!(w.run_until(5000, has_changed).is_some());
+    assert_eq!(w.master_of(1, 2), 1);
 }
 
 #[test]
