@@ -60,9 +60,10 @@ pub async fn change<T>(
                 format!("ERR The rules of all users together may take at most {TEXT_BYTES_MAX} bytes").into(),
             ));
         }
-        // The previous version of holdfast could not read a user with rules about JSON or search commands.
-        let is_new =
-            |rule: &str| ["@json", "@search", "json.", "ft."].iter().any(|name| rule.starts_with(name));
+        // The previous version of holdfast could not read a user with rules about commands that it lacks.
+        let is_new = |rule: &str| {
+            ["@json", "@search", "json.", "ft.", "hf.shard"].iter().any(|name| rule.starts_with(name))
+        };
         let mut all = rules.values().flat_map(|text| text.split([' ', '(']));
         if node.modules().is_empty() && all.any(|rule| rule.strip_prefix(['+', '-']).is_some_and(is_new)) {
             return Err(CommandError::refused(Refusal::UpgradeUnfinished));

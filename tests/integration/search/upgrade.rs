@@ -57,6 +57,7 @@ fn timed_a_replica_set_of_version_1_0_goes_forth_and_back_and_gets_documents_at_
             &format!("JSON.SET d $ 1 => {refusal}\nFT.CREATE i SCHEMA f TAG => {refusal}\nSAVE"),
         );
         check(&mut master, "ACL SETUSER app +@json => ERR");
+        check(&mut master, "ACL SETUSER app -hf.shard => ERR");
         assert_eq!(master.say("MODULE LIST"), "");
     }
     finish(&standby);
