@@ -233,9 +233,13 @@ impl Cluster {
         }
         // A shard without slots needs a master, too, so that the command that adds or removes the shard can
         // continue. But no client waits for such a shard, so it begins no election that it may not finish.
+        let is_sure_to_win = |replica: &NodeId| {
+            shard_config.counts_as_in_sync(*replica)
+                && self.registry.nodes.get(replica).is_some_and(|record| !record.no_failover)
+        };
         let may_take_over = |replica: &NodeId| {
             self.table.health(*replica) != Health::Failed
-                && (self.registry.slots.owns_any(shard) || shard_config.counts_as_in_sync(*replica))
+                && (self.registry.slots.owns_any(shard) || is_sure_to_win(replica))
         };
         self.table.health(shard_config.master) == Health::Failed
             && shard_config.replicas.iter().any(may_take_over)

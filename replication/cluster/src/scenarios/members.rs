@@ -89,6 +89,19 @@ fn a_shard_without_slots_replaces_its_dead_master() {
 }
 
 #[test]
+fn a_shard_without_slots_begins_no_election_for_a_replica_with_no_failover() {
+    let mut w = three_and_three(1);
+    w.nodes.get_mut(&node_id(6)).unwrap().no_failover = true;
+    w.kill(6);
+    w.start(6);
+    w.run(2000);
+    w.propose(1, Change::FlushSlots { node: node_id(3) });
+    w.kill(3);
+    w.run(4 * TIMEOUT_MS);
+    assert!(w.registry(1).shard_of(node_id(6)).unwrap().1.pending.is_none());
+}
+
+#[test]
 fn nodes_report_their_availability_zones_only_after_the_upgrade_and_the_votes_follow() {
     let mut registry = cluster(6, 1);
     crate::testing::place(&mut registry, "------------");
