@@ -49,11 +49,9 @@ const LOSSES_MIN: u32 = 2;
 pub const FETCH_BYTES: u64 = 64 << 10;
 /// Each further fetch of a long echo may take this long, plus a usual round trip. That is a link of 500 KB/s.
 const FETCH_MS: u64 = 130;
-/// An echo is *fast* if each fetch takes this long at most, apart from round trips. That is 2 MB/s, twice
-/// the rate below which a replica counts as slow.
+/// A rate test is *fast* if each fetch takes this long at most, apart from the time to connect. That is
+/// 2 MB/s, twice the rate below which a replica counts as slow.
 const FAST_FETCH_MS: u64 = 32;
-/// An echo with few fetches is fast within this time, which is less than a slow acknowledgement takes.
-const FAST_MS_MIN: u64 = 200;
 /// The fetches of a *rate test* (1 MiB). That is an echo which shows whether the path to a third machine is
 /// clearly faster than the path to a slow replica.
 pub const RATE_TEST_FETCHES: u8 = 16;
@@ -114,15 +112,6 @@ pub enum EchoOutcome {
     Refused,
 }
 
-/// What a series of echoes without a failure has shown about the link's speed.
-#[derive(Clone, Copy, Default, Debug)]
-struct Speed {
-    has_fast_echo: bool,
-    has_answered_rate_test: bool,
-    /// How many of the latest rate tests were fast, without a slower one in between.
-    fast_rate_tests: u32,
-}
-
 /// This node's recent echoes.
 #[derive(Clone, Default, Debug)]
 pub struct Echoes {
@@ -139,12 +128,12 @@ pub struct Echoes {
     refused_ms: Option<core::ops::RangeInclusive<u64>>,
     sent: usize,
     passes_in_a_row: u32,
-    /// What the echoes that `passes_in_a_row` counts have shown about the link's speed.
-    speed: Speed,
+    /// How many of the latest rate tests were fast, without a slower one or a failure in between.
+    fast_rate_tests: u32,
     /// The running echo is a rate test.
     is_rate_test: bool,
-    /// The last echo was a rate test that was answered late.
-    was_rate_test_late: bool,
+    /// The last echo was a long one that was answered late, or a rate test that was lost.
+    was_long_echo_slow: bool,
     losses_in_a_row: u32,
     /// When echoes were late or lost.
     failures_ms: VecDeque<u64>,
@@ -199,7 +188,7 @@ impl Echoes {
         self.is_rate_test = false;
         // Further fetches get no time for round trips, because they are all requested at once. With such
         // time, a distant voter would make any rate look fast.
-        let fast_ms = FAST_MS_MIN.max(u64::from(fetches) * FAST_FETCH_MS);
+        let fast_ms = u64::from(fetches) * FAST_FETCH_MS;
         self.is_fast_until_ms = now_ms + fast_ms + ROUND_TRIPS * trip_ms;
         let timeout_ms = pass_ms + LOST_AFTER_MS;
         // The steps of an echo to a replica are timed by its sender, so any answer counts as in time.
@@ -208,43 +197,41 @@ impl Echoes {
         Some(Echo { to, timeout_ms, purpose, fetches, pass_ms, accept_ms: pass_ms })
     }
 
-    /// Marks the echo that has just begun as a rate test. Its lateness is no fault of this node's link,
+    /// Marks the echo that has just begun as a rate test. Its failure is no fault of this node's link,
     /// because the link of the third machine may be the slow one.
     pub fn mark_as_rate_test(&mut self) {
         self.is_rate_test = true;
     }
 
-    /// Whether the next echo may be a rate test. A late one is followed by a short echo, which shows whether
-    /// this node's link is faulty.
-    pub fn may_test_rate(&self) -> bool {
-        !self.was_rate_test_late
+    /// Whether the next echo may be long. A slow one is followed by a short echo, which shows whether this
+    /// node's link is faulty.
+    pub fn may_be_long(&self) -> bool {
+        !self.was_long_echo_slow
     }
 
     /// Notes the outcome of the running echo.
     pub fn end(&mut self, now_ms: u64, outcome: EchoOutcome) {
         let Some(passes_until_ms) = self.passes_until_ms.take() else { return };
+        let is_answered = outcome == EchoOutcome::Answered;
+        let has_passed = is_answered && now_ms <= passes_until_ms;
+        if self.is_rate_test || self.passes_in_a_row == 0 {
+            let is_fast = self.is_rate_test && is_answered && now_ms <= self.is_fast_until_ms;
+            let earlier = if self.passes_in_a_row == 0 { 0 } else { self.fast_rate_tests };
+            self.fast_rate_tests = if is_fast { earlier + 1 } else { 0 };
+        }
+        self.was_long_echo_slow = !has_passed && (self.is_rate_test || is_answered && self.fetches > 1);
+        if self.is_rate_test && !has_passed && outcome != EchoOutcome::Refused {
+            self.ended_ms = now_ms;
+            self.fetches = 1;
+            return;
+        }
         self.got_through_ms = (outcome != EchoOutcome::Lost).then_some(now_ms);
         if outcome == EchoOutcome::Refused {
             return;
         }
         self.ended_ms = now_ms;
         self.losses_in_a_row = if outcome == EchoOutcome::Lost { self.losses_in_a_row + 1 } else { 0 };
-        let is_answered = outcome == EchoOutcome::Answered;
-        let is_fast = now_ms <= self.is_fast_until_ms;
-        if self.passes_in_a_row == 0 {
-            self.speed = Speed::default();
-        }
-        self.speed.has_fast_echo |= is_answered && is_fast;
-        if is_answered && self.is_rate_test {
-            self.speed.has_answered_rate_test = true;
-            self.speed.fast_rate_tests = if is_fast { self.speed.fast_rate_tests + 1 } else { 0 };
-        }
-        self.was_rate_test_late = is_answered && self.is_rate_test && now_ms > passes_until_ms;
-        if self.was_rate_test_late {
-            self.fetches = 1;
-            return;
-        }
-        if is_answered && now_ms <= passes_until_ms {
+        if has_passed {
             self.passes_in_a_row += 1;
             self.passed_ms = Some(now_ms);
             self.has_last_failed = false;
@@ -316,19 +303,9 @@ impl Echoes {
             && !self.are_crowded_out(now_ms)
     }
 
-    /// Whether a fast echo has passed since the last failure.
-    pub fn has_one_been_fast(&self) -> bool {
-        self.passes_in_a_row > 0 && self.speed.has_fast_echo
-    }
-
-    /// Whether a rate test was answered since the last failure, however late.
-    pub fn has_rate_test_ended(&self) -> bool {
-        self.passes_in_a_row > 0 && self.speed.has_answered_rate_test
-    }
-
     /// Whether the latest rate tests show a lasting rate that is clearly above that of a slow replica.
     pub fn is_rate_high(&self) -> bool {
-        self.passes_in_a_row > 0 && self.speed.fast_rate_tests >= FAST_RATE_TESTS_MIN
+        self.passes_in_a_row > 0 && self.fast_rate_tests >= FAST_RATE_TESTS_MIN
     }
 
     /// The number of fetches of the last echo, if that echo has passed and no other one is running.
@@ -455,16 +432,15 @@ mod tests {
         // MB/s.
         for (transfer_ms, is_fast) in [(1750, false), (525, true)] {
             let mut echoes = Echoes::default();
-            echoes.begin(100_000, &[node_id(3)], EchoPurpose::OwnLink, 16, |_| 80);
-            echoes.end(100_000 + 9 * 80 + transfer_ms, EchoOutcome::Answered);
-            assert_eq!(echoes.has_one_been_fast(), is_fast);
+            test_rate(&mut echoes, &mut 100_000, 80, &[9 * 80 + transfer_ms; 4]);
+            assert_eq!(echoes.is_rate_high(), is_fast);
         }
     }
 
     /// Runs rate tests that take these times, one after the other.
-    fn test_rate(echoes: &mut Echoes, now_ms: &mut u64, times_ms: &[u64]) {
+    fn test_rate(echoes: &mut Echoes, now_ms: &mut u64, round_trip_ms: u64, times_ms: &[u64]) {
         for took_ms in times_ms {
-            echoes.begin(*now_ms, &[node_id(3)], EchoPurpose::OwnLink, RATE_TEST_FETCHES, |_| 1);
+            echoes.begin(*now_ms, &[node_id(3)], EchoPurpose::OwnLink, RATE_TEST_FETCHES, |_| round_trip_ms);
             echoes.mark_as_rate_test();
             *now_ms += took_ms;
             echoes.end(*now_ms, EchoOutcome::Answered);
@@ -476,10 +452,10 @@ mod tests {
         let mut echoes = Echoes::default();
         let mut now_ms = 100_000;
         for took_ms in [10, 10, 10, 1700, 10, 1700, 10, 10, 10] {
-            test_rate(&mut echoes, &mut now_ms, &[took_ms]);
+            test_rate(&mut echoes, &mut now_ms, 1, &[took_ms]);
             assert!(!echoes.is_rate_high());
         }
-        test_rate(&mut echoes, &mut now_ms, &[10]);
+        test_rate(&mut echoes, &mut now_ms, 1, &[10]);
         assert!(echoes.is_rate_high());
     }
 
@@ -489,11 +465,11 @@ mod tests {
         let mut now_ms = 100_000;
         for _ in 0..FAILURES_MIN {
             send(&mut echoes, &mut now_ms, &[Some(5)]);
-            assert!(echoes.may_test_rate());
-            test_rate(&mut echoes, &mut now_ms, &[2800]);
-            assert!(!echoes.may_test_rate());
+            assert!(echoes.may_be_long());
+            test_rate(&mut echoes, &mut now_ms, 1, &[2800]);
+            assert!(!echoes.may_be_long());
         }
-        assert!(echoes.have_passed(now_ms, 3) && echoes.has_rate_test_ended() && !echoes.is_rate_high());
+        assert!(echoes.have_passed(now_ms, 3) && !echoes.is_rate_high());
     }
 
     #[test]

@@ -10,7 +10,6 @@ use alloc::vec::Vec;
 use holdfast_ids::{Lsn, NodeId};
 
 use super::backlog::LIMIT_BYTES_MIN;
-use super::pauses::WINDOW_MS;
 
 /// An acknowledgement is slow if it takes this much longer than two usual round trips. This is more than one
 /// retransmission by TCP (200 ms), so that a single lost packet does not count.
@@ -28,32 +27,6 @@ pub fn slow_after_ms(usual_round_trip_ms: u64, owed_bytes: u64, tolerated_ms: u6
     SLOW_MS.max(tolerated_ms).saturating_add(2 * usual_round_trip_ms + for_backlog_ms)
 }
 
-/// The largest backlog of the last one or two periods of [`WINDOW_MS`]. The backlog at one instant says
-/// little, because it shrinks to nothing at the end of every large write.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct PeakBacklog {
-    present_bytes: u64,
-    previous_bytes: u64,
-    period: u64,
-}
-
-impl PeakBacklog {
-    /// Notes the present backlog.
-    pub fn note(&mut self, now_ms: u64, bytes: u64) {
-        let period = now_ms / WINDOW_MS;
-        if period != self.period {
-            let previous_bytes = if period == self.period + 1 { self.present_bytes } else { 0 };
-            *self = Self { present_bytes: 0, previous_bytes, period };
-        }
-        self.present_bytes = self.present_bytes.max(bytes);
-    }
-
-    /// The largest backlog as of the last call of [`Self::note`].
-    pub fn bytes(self) -> u64 {
-        self.present_bytes.max(self.previous_bytes)
-    }
-}
-
 /// How one replica of the in-sync set has delayed its master's writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplicaDelay {
@@ -62,7 +35,8 @@ pub struct ReplicaDelay {
     /// For how long the master has waited for the replica's acknowledgement while the replica made no
     /// progress. This is 0 until the delay is long enough to count as slow.
     pub stalled_ms: u64,
-    /// The total time of the replica's slow acknowledgements within [`WINDOW_MS`].
+    /// The total time of the replica's slow acknowledgements within
+    /// [`WINDOW_MS`](super::pauses::WINDOW_MS).
     pub waited_ms: u64,
     /// Like `waited_ms`, but including the acknowledgements that were slow only because of a large backlog.
     /// Those are not the replica's fault, but writes have waited for them.

@@ -23,8 +23,8 @@
 //!
 //! An echo to the replica competes with the log, and an echo to a third machine does not. If the master's
 //! machine limits the traffic to each destination, only the echo to the replica fails. So the master blames
-//! a replica with a large backlog only after the third machine has fetched several megabytes at a rate that
-//! is clearly higher than a slow replica's.
+//! the replica only after the third machine has fetched several megabytes, at a rate that is clearly higher
+//! than a slow replica's.
 //!
 //! If the echoes to the third machine and to the replica all pass, neither machine is to blame. New
 //! connections work then, so the master asks the replica to reconnect.
@@ -58,8 +58,8 @@ const ECHOES_FOR_RECONNECT: u32 = 2;
 /// If the log has stalled for this long although the replica fails no echo, then reconnecting has not helped.
 /// The next record may be larger than any connection can carry, so the echoes become as large as the backlog.
 const LONG_ECHOES_FROM_MS: u64 = 5000;
-/// A replica with a large backlog that has made no progress at all for this long is blamed even if the path
-/// to a third machine is slow. A traffic limit on the master's machine would have let something through.
+/// A replica that has made no progress at all for this long is blamed even if the path to a third machine is
+/// slow. A traffic limit on the master's machine would have let something through.
 const DEAD_PATH_MS: u64 = 10_000;
 /// A voter that was heard within this time is running.
 const RUNNING_HEARD_MS: u64 = 1000;
@@ -82,7 +82,6 @@ impl Cluster {
             delays.replicas.iter().filter_map(|replica| Some(self.table.get(replica.node)?.round_trip));
         let queue_ms = round_trips.filter_map(|trip| Some(trip.latest_ms() - trip.ms()?)).min().unwrap_or(0);
         self.diagnosis.link_load.observe(now_ms, &delays, are_replicas_slow, queue_ms);
-        self.diagnosis.peak_backlog.note(now_ms, if are_replicas_slow { delays.all_owed_bytes() } else { 0 });
         self.diagnosis.delays = delays;
         if are_replicas_slow && self.hears_no_other_machine(now_ms) {
             self.diagnosis.echoes.note_outage(now_ms);
@@ -193,8 +192,7 @@ impl Cluster {
     fn send_echo(&mut self, now_ms: u64, partners: &[NodeId], out: &mut Outputs) {
         let is_rate_test = self.diagnosis.replica_echoes.do_fail(now_ms)
             && self.only_replica().is_some()
-            && self.has_had_large_backlog()
-            && self.diagnosis.echoes.may_test_rate();
+            && self.diagnosis.echoes.may_be_long();
         let fetches = if is_rate_test { RATE_TEST_FETCHES } else { self.fetches_of_next_echo(now_ms) };
         let table = &self.table;
         let usual_ms = |voter| table.get(voter).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
@@ -211,16 +209,14 @@ impl Cluster {
     /// How many fetches the next echo to a third machine needs, unless it is a rate test. One is enough,
     /// unless [`LONG_ECHOES_FROM_MS`] applies.
     fn fetches_of_next_echo(&self, now_ms: u64) -> u8 {
-        let Diagnosis { delays, replica_echoes, .. } = &self.diagnosis;
-        if replica_echoes.do_fail(now_ms) || delays.all_stalled_ms() <= LONG_ECHOES_FROM_MS {
+        let Diagnosis { delays, echoes, replica_echoes, .. } = &self.diagnosis;
+        if !echoes.may_be_long()
+            || replica_echoes.do_fail(now_ms)
+            || delays.all_stalled_ms() <= LONG_ECHOES_FROM_MS
+        {
             return 1;
         }
         u8::try_from(1 + delays.all_owed_bytes().div_ceil(FETCH_BYTES)).unwrap_or(u8::MAX)
-    }
-
-    /// Whether the replicas have lately lacked more of the log than a short echo carries.
-    fn has_had_large_backlog(&self) -> bool {
-        self.diagnosis.peak_backlog.bytes() > FETCH_BYTES
     }
 
     fn hears_no_other_machine(&self, now_ms: u64) -> bool {
@@ -310,9 +306,7 @@ impl Cluster {
         let Diagnosis { echoes, replica_echoes, .. } = &self.diagnosis;
         let delay = self.diagnosis.delays.replicas.iter().find(|delay| delay.node == replica);
         let is_path_dead = delay.is_some_and(|delay| delay.stalled_ms > DEAD_PATH_MS);
-        let is_no_traffic_limit = !self.has_had_large_backlog()
-            || echoes.is_rate_high()
-            || is_path_dead && echoes.has_rate_test_ended();
+        let is_no_traffic_limit = echoes.is_rate_high() || is_path_dead;
         let is_worse_than_third_machine = replica_echoes.do_fail(now_ms)
             && is_no_traffic_limit
             && !self.is_behind_full_link(now_ms, replica);
@@ -323,8 +317,7 @@ impl Cluster {
         };
         let holds_writes_up = self.are_waits_caused_outside(now_ms, delay.map_or(0, |delay| delay.waited_ms));
         let admits_stalls = report.is_some_and(|report| report.stalls) && !echoes.is_link_unreliable(now_ms);
-        // A replica that makes progress may be slow only because no path from this machine is any faster.
-        let is_accused_of_waits = do_echoes_accuse(ECHOES_FOR_RELAPSES) && echoes.has_one_been_fast();
+        let is_accused_of_waits = do_echoes_accuse(ECHOES_FOR_RELAPSES);
         if holds_writes_up && (admits_stalls || is_accused_of_waits) {
             return Blame::Chronic;
         }
@@ -399,22 +392,13 @@ impl Cluster {
             delays.replicas.iter().map(|delay| delay.waited_with_backlog_ms).max().unwrap_or(0);
         let congested_ms = link_load.congested_ms(now_ms);
         let is_link_full = echoes.are_crowded_out(now_ms) && delays.all_waited_ms() > FREQUENT_MS;
-        let is_slowest_to_blame = || match self.blame(now_ms, shard, own, slowest) {
-            Blame::Unproven => false,
-            // This verdict may rest on a stall alone, and then says nothing about a replica that is slow but
-            // makes progress.
-            Blame::Proven => {
-                delays.replicas.iter().any(|delay| delay.node == slowest && delay.stalled_ms > FREQUENT_MS)
-            }
-            Blame::Chronic | Blame::DiskLost => true,
-        };
         let culprit = if let Some(culprit) = self.own_fault(now_ms) {
             culprit
         } else if congested_ms > MOSTLY_MS || is_link_full && replica_ms > MOSTLY_MS {
             Culprit::FullLink
         } else if replica_ms > MOSTLY_MS && self.do_new_connections_work(now_ms) {
             Culprit::Connection
-        } else if replica_ms > MOSTLY_MS && !is_slowest_to_blame() {
+        } else if replica_ms > MOSTLY_MS && self.blame(now_ms, shard, own, slowest) == Blame::Unproven {
             Culprit::PathToReplica(slowest)
         } else if replica_ms > MOSTLY_MS {
             Culprit::Replica(slowest)

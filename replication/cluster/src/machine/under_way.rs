@@ -8,7 +8,7 @@ use holdfast_ids::NodeId;
 
 use crate::election::echoes::Echoes;
 use crate::election::link_load::LinkLoad;
-use crate::in_sync::evidence::{CommitDelays, PeakBacklog};
+use crate::in_sync::evidence::CommitDelays;
 use crate::interface::GroupPart;
 use crate::interface::actions::Job;
 use crate::interface::requests::{AdminError, Ticket};
@@ -134,8 +134,6 @@ pub struct InSyncSet {
 pub struct Diagnosis {
     /// The log stream's latest report.
     pub delays: CommitDelays,
-    /// Counts only the backlogs while the replicas were slow.
-    pub peak_backlog: PeakBacklog,
     pub echoes: Echoes,
     pub link_load: LinkLoad,
     /// The driver's job for the running echo (a test of this node's network link).

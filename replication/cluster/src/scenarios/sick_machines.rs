@@ -116,11 +116,12 @@ fn a_master_that_limits_the_traffic_to_each_destination_does_not_blame_its_repli
     hold_up_replica_4(&mut w);
     w.nodes.get_mut(&node_id(1)).unwrap().loses_long_echoes = true;
     delay_replicas(&mut w, 3000, 12_000);
-    let has_new_master = |w: &World| {
-        assert_eq!(blame_of_replica_4(w), Blame::Unproven);
-        w.master_of(1, 2) == 4
-    };
-    assert!(w.run_until(10_000, has_new_master).is_some());
+    // The third machine's link may be the slow one, so the master does not hand over either.
+    for owed_bytes in [500_000, 30_000] {
+        w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas[0].owed_bytes = owed_bytes;
+        let has_changed = |w: &World| w.master_of(1, 2) != 1 || blame_of_replica_4(w) != Blame::Unproven;
+        assert_eq!(w.run_until(45_000, has_changed), None);
+    }
 }
 
 #[test]
@@ -162,18 +163,6 @@ fn a_slow_path_to_the_third_machine_protects_a_stalled_replica_but_not_for_ever(
     delay_replicas(&mut w, 11_000, 12_000);
     assert!(w.run_until(5000, has_changed).is_some());
     assert_eq!(w.master_of(1, 2), 1);
-}
-
-#[test]
-fn a_backlog_that_drains_between_large_writes_does_not_shorten_the_echoes() {
-    let mut w = on_three_machines(1, FormatLevel::ECHOES);
-    hold_up_replica_4(&mut w);
-    w.nodes.get_mut(&node_id(1)).unwrap().fetch_ms = 100;
-    delay_replicas(&mut w, 0, 12_000);
-    for owed_bytes in [600_000, 30_000].repeat(30) {
-        w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas[0].owed_bytes = owed_bytes;
-        assert_eq!(w.run_until(800, |w| blame_of_replica_4(w) == Blame::Chronic), None);
-    }
 }
 
 #[test]
