@@ -37,9 +37,10 @@ impl Replicas {
         }
         self.note_unacked(&mut state);
         let now_ms = platform::now_ms();
-        let State { replicas, keeper, .. } = &mut *state;
+        let State { replicas, keeper, slow_wait_ms, .. } = &mut *state;
         for (_, replica) in replicas.iter_mut().filter(|(node, _)| keeper.in_sync.contains(node)) {
             replica.note_wait_for_long_group(now_ms);
+            replica.note_running_wait(now_ms, *slow_wait_ms);
         }
         let in_sync = state.replicas.iter().filter(|(node, _)| state.keeper.in_sync.contains(node));
         let end = self.store.log().positions().written_lsn();

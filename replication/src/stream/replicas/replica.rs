@@ -3,7 +3,7 @@
 use holdfast_cluster::in_sync::Ack;
 use holdfast_cluster::in_sync::evidence::{Blame, Verdict, slow_after_ms};
 use holdfast_cluster::in_sync::pace::Pace;
-use holdfast_cluster::in_sync::pauses::{FREQUENT_MS, Pauses};
+use holdfast_cluster::in_sync::pauses::{FREQUENT_MS, PAUSE_MS_MAX, Pauses};
 use holdfast_ids::Lsn;
 
 /// The log positions that a replica acknowledged last.
@@ -152,6 +152,16 @@ impl Replica {
         }
     }
 
+    /// Accounts for a long wait that has not ended yet, for a replica of the in-sync set.
+    /// Call this at each tick. `tolerated_ms` is `slow-replica-wait`.
+    pub fn note_running_wait(&mut self, now_ms: u64, tolerated_ms: u64) {
+        let waited_ms = now_ms.saturating_sub(self.delays.wait_began_ms);
+        // A shorter wait is counted in full when it ends.
+        if self.unacked.is_some() && waited_ms > PAUSE_MS_MAX.max(self.slow_after_ms(0, tolerated_ms)) {
+            self.delays.waits_with_backlog.note(now_ms, waited_ms);
+        }
+    }
+
     pub fn is_leaving(&self, now_ms: u64) -> bool {
         now_ms < self.leaves_until_ms
     }
@@ -281,6 +291,14 @@ mod tests {
         replica.pace.on_send_piece(Lsn::ZERO..Lsn(150_000_000), 0);
         (1..=170).for_each(|tick| replica.note_wait_for_long_group(100 * tick));
         assert_eq!(replica.delays.waits_with_backlog.total_ms(17_000), 15_000);
+    }
+
+    #[test]
+    fn a_wait_of_many_seconds_is_counted_in_full_while_it_lasts() {
+        let mut replica = Replica::away(0);
+        replica.begin_to_owe(Lsn(1), 0);
+        (1..=140).for_each(|tick| replica.note_running_wait(100 * tick, 50));
+        assert_eq!(replica.delays.waits_with_backlog.total_ms(14_000), 13_900);
     }
 
     #[test]
