@@ -1,5 +1,6 @@
 //! What the group's log keeps through restarts.
 
+use holdfast_cluster::{AvailabilityZone, Placement};
 use holdfast_ids::{FormatLevel, NEEDS_NEWER, NodeId};
 use holdfast_test_support::samples;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
@@ -56,10 +57,17 @@ fn records_have_the_bytes_of_the_samples() {
     let written = records.map(|(name, record)| {
         let bytes = body::encode(&record).unwrap();
         assert_eq!(body::encode(&body::decode::<Record>(&bytes).unwrap()).unwrap(), bytes, "{name}");
-        samples::check_growth(&record, body::decode);
+        if !matches!(record, Record::Synced(_)) {
+            samples::check_growth(&record, body::decode);
+        }
         (name.to_owned(), bytes)
     });
     samples::check("metadata-log", &written);
+    // A registry omits its last field while that field is empty, but a later version that appends a field
+    // writes all earlier ones.
+    let placement = Placement { zone: AvailabilityZone("eu".into()), is_preferred: false };
+    let registry = Registry { placements: [(NodeId([1; 20]), placement)].into(), ..Registry::default() };
+    samples::check_growth(&Record::Synced(SyncedRecord::whole(&registry, committed)), body::decode);
 }
 
 #[tokio::test]
