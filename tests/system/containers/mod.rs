@@ -292,7 +292,9 @@ fn container_of(object: &Value, fields: &[(&str, &str)]) -> Vec<String> {
     let expanded = |text: String, known: &[(String, String)]| {
         known.iter().fold(text, |text, (name, value)| text.replace(&format!("$({name})"), value))
     };
-    let fields = [fields, &[("cluster-secret", SECRET), ("password", PASSWORD)]].concat();
+    // Kubernetes gives an empty value for a label that the pod lacks.
+    let no_zone = ("metadata.labels['topology.kubernetes.io/zone']", "");
+    let fields = [fields, &[("cluster-secret", SECRET), ("password", PASSWORD), no_zone]].concat();
     let mut known = Vec::new();
     for variable in container["env"].as_array().expect("variables") {
         let from = &variable["valueFrom"];
