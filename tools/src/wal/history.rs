@@ -136,7 +136,9 @@ impl Clock {
         let latest_ms = self.latest_ms.entry(entry.timeline.shard).or_default();
         *latest_ms = at_ms.max(*latest_ms);
         self.made += 1;
-        let (place, lsn, mark) = (entry.place(), entry.record.lsn, entry.fate.mark());
+        let place = entry.place();
+        let lsn = entry.record.lsn;
+        let mark = entry.fate.mark();
         ((*latest_ms, self.made), format!("{}  {place} LSN {lsn}  {mark}{what}", utc(at_ms)))
     }
 }

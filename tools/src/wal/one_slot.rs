@@ -207,7 +207,9 @@ impl WriterSearch {
             };
             let start = from.max(*step).max(*first_lsn);
             let bytes = read_at(file, path, SEGMENT_HEADER_SIZE + start.since(*first_lsn), end.since(start))?;
-            let (mut at, mut newest, mut is_too_old) = (start, None, true);
+            let mut at = start;
+            let mut newest = None;
+            let mut is_too_old = true;
             while at < end {
                 let Ok(earlier) = decode_record(&bytes[at.since(start) as usize..], at) else {
                     // The damaged record may be the note, so an older note could name the wrong client.
