@@ -58,6 +58,11 @@ pub const RATE_TEST_FETCHES: u8 = 16;
 /// This many rate tests in a row must be fast. A traffic limit with a token bucket lets the first megabytes
 /// through at full speed.
 const FAST_RATE_TESTS_MIN: u32 = 4;
+/// A series of fast rate tests describes the path for this long.
+const RATE_VALID_MS: u64 = 5000;
+/// This many ordinary echoes must pass between two series of rate tests. A rate test never counts against
+/// this node's link, so without them the node would overlook a fault that begins during the tests.
+const ECHOES_BETWEEN_RATE_TESTS: u32 = 4;
 
 /// An echo to send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -130,6 +135,10 @@ pub struct Echoes {
     passes_in_a_row: u32,
     /// How many of the latest rate tests were fast, without a slower one or a failure in between.
     fast_rate_tests: u32,
+    /// When the latest rate test ended.
+    rate_tested_ms: u64,
+    /// How many ordinary echoes must still pass before the next rate test.
+    echoes_before_rate_test: u32,
     /// The running echo is a rate test.
     is_rate_test: bool,
     /// The last echo was a long one that was answered late, or a rate test that was lost.
@@ -201,6 +210,14 @@ impl Echoes {
     /// because the link of the third machine may be the slow one.
     pub fn mark_as_rate_test(&mut self) {
         self.is_rate_test = true;
+        if self.fast_rate_tests >= FAST_RATE_TESTS_MIN {
+            self.fast_rate_tests = 0;
+        }
+    }
+
+    /// Whether the rate to the third machine is unknown, and may be tested now.
+    pub fn may_test_rate(&self, now_ms: u64) -> bool {
+        self.echoes_before_rate_test == 0 && self.may_be_long() && !self.is_rate_high(now_ms)
     }
 
     /// Whether the next echo may be long. A slow one is followed by a short echo, which shows whether this
@@ -213,11 +230,20 @@ impl Echoes {
     pub fn end(&mut self, now_ms: u64, outcome: EchoOutcome) {
         let Some(passes_until_ms) = self.passes_until_ms.take() else { return };
         let is_answered = outcome == EchoOutcome::Answered;
-        let has_passed = is_answered && now_ms <= passes_until_ms;
-        if self.is_rate_test || self.passes_in_a_row == 0 {
-            let is_fast = self.is_rate_test && is_answered && now_ms <= self.is_fast_until_ms;
-            let earlier = if self.passes_in_a_row == 0 { 0 } else { self.fast_rate_tests };
-            self.fast_rate_tests = if is_fast { earlier + 1 } else { 0 };
+        // A rate test that is not fast may have waited out a fault that would have failed an ordinary echo.
+        let limit_ms = if self.is_rate_test { self.is_fast_until_ms } else { passes_until_ms };
+        let has_passed = is_answered && now_ms <= limit_ms;
+        if self.passes_in_a_row == 0 {
+            self.fast_rate_tests = 0;
+        }
+        if self.is_rate_test {
+            self.fast_rate_tests = if has_passed { self.fast_rate_tests + 1 } else { 0 };
+            self.rate_tested_ms = now_ms;
+            if !has_passed || self.fast_rate_tests == FAST_RATE_TESTS_MIN {
+                self.echoes_before_rate_test = ECHOES_BETWEEN_RATE_TESTS;
+            }
+        } else if has_passed {
+            self.echoes_before_rate_test = self.echoes_before_rate_test.saturating_sub(1);
         }
         self.was_long_echo_slow = !has_passed && (self.is_rate_test || is_answered && self.fetches > 1);
         if self.is_rate_test && !has_passed && outcome != EchoOutcome::Refused {
@@ -304,8 +330,10 @@ impl Echoes {
     }
 
     /// Whether the latest rate tests show a lasting rate that is clearly above that of a slow replica.
-    pub fn is_rate_high(&self) -> bool {
-        self.passes_in_a_row > 0 && self.fast_rate_tests >= FAST_RATE_TESTS_MIN
+    pub fn is_rate_high(&self, now_ms: u64) -> bool {
+        self.passes_in_a_row > 0
+            && self.fast_rate_tests >= FAST_RATE_TESTS_MIN
+            && now_ms <= self.rate_tested_ms + RATE_VALID_MS
     }
 
     /// The number of fetches of the last echo, if that echo has passed and no other one is running.
@@ -432,8 +460,9 @@ mod tests {
         // MB/s.
         for (transfer_ms, is_fast) in [(1750, false), (525, true)] {
             let mut echoes = Echoes::default();
-            test_rate(&mut echoes, &mut 100_000, 80, &[9 * 80 + transfer_ms; 4]);
-            assert_eq!(echoes.is_rate_high(), is_fast);
+            let mut now_ms = 100_000;
+            test_rate(&mut echoes, &mut now_ms, 80, &[9 * 80 + transfer_ms; 4]);
+            assert_eq!(echoes.is_rate_high(now_ms), is_fast);
         }
     }
 
@@ -453,10 +482,33 @@ mod tests {
         let mut now_ms = 100_000;
         for took_ms in [10, 10, 10, 1700, 10, 1700, 10, 10, 10] {
             test_rate(&mut echoes, &mut now_ms, 1, &[took_ms]);
-            assert!(!echoes.is_rate_high());
+            assert!(!echoes.is_rate_high(now_ms));
         }
         test_rate(&mut echoes, &mut now_ms, 1, &[10]);
-        assert!(echoes.is_rate_high());
+        assert!(echoes.is_rate_high(now_ms));
+    }
+
+    #[test]
+    fn ordinary_echoes_follow_each_series_of_rate_tests() {
+        for series in [&[10, 10, 10, 10][..], &[10, 1000]] {
+            let mut echoes = Echoes::default();
+            let mut now_ms = 100_000;
+            test_rate(&mut echoes, &mut now_ms, 1, series);
+            let mut ordinary = 0;
+            while !echoes.may_test_rate(now_ms) {
+                send(&mut echoes, &mut now_ms, &[Some(5)]);
+                ordinary += 1;
+            }
+            assert!(ordinary >= ECHOES_BETWEEN_RATE_TESTS && !echoes.is_rate_high(now_ms), "{series:?}");
+        }
+    }
+
+    #[test]
+    fn a_rate_test_that_has_waited_out_a_dropout_does_not_vouch_for_the_link() {
+        let mut echoes = Echoes::default();
+        let mut now_ms = 100_000;
+        test_rate(&mut echoes, &mut now_ms, 1, &[1000; 3]);
+        assert!(!echoes.have_passed(now_ms, 1));
     }
 
     #[test]
@@ -469,7 +521,7 @@ mod tests {
             test_rate(&mut echoes, &mut now_ms, 1, &[2800]);
             assert!(!echoes.may_be_long());
         }
-        assert!(echoes.have_passed(now_ms, 3) && !echoes.is_rate_high());
+        assert!(echoes.have_passed(now_ms, 3) && !echoes.is_rate_high(now_ms));
     }
 
     #[test]

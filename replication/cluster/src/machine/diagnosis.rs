@@ -190,9 +190,13 @@ impl Cluster {
 
     /// Sends an echo to the next of `partners`.
     fn send_echo(&mut self, now_ms: u64, partners: &[NodeId], out: &mut Outputs) {
-        let is_rate_test = self.diagnosis.replica_echoes.do_fail(now_ms)
+        // The rate matters only while the ordinary echoes accuse the replica. After one of them has failed,
+        // more of them are needed, to show whether this node's own link is faulty.
+        let Diagnosis { echoes, replica_echoes, .. } = &self.diagnosis;
+        let is_rate_test = replica_echoes.do_fail(now_ms)
             && self.only_replica().is_some()
-            && self.diagnosis.echoes.may_be_long();
+            && echoes.have_passed_unlike(replica_echoes, now_ms, 1)
+            && echoes.may_test_rate(now_ms);
         let fetches = if is_rate_test { RATE_TEST_FETCHES } else { self.fetches_of_next_echo(now_ms) };
         let table = &self.table;
         let usual_ms = |voter| table.get(voter).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
@@ -306,7 +310,7 @@ impl Cluster {
         let Diagnosis { echoes, replica_echoes, .. } = &self.diagnosis;
         let delay = self.diagnosis.delays.replicas.iter().find(|delay| delay.node == replica);
         let is_path_dead = delay.is_some_and(|delay| delay.stalled_ms > DEAD_PATH_MS);
-        let is_no_traffic_limit = echoes.is_rate_high() || is_path_dead;
+        let is_no_traffic_limit = echoes.is_rate_high(now_ms) || is_path_dead;
         let is_worse_than_third_machine = replica_echoes.do_fail(now_ms)
             && is_no_traffic_limit
             && !self.is_behind_full_link(now_ms, replica);
