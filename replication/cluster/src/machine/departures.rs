@@ -4,8 +4,8 @@
 //!
 //! 1. RESET closes the slots, and checks what they contain.
 //! 2. Another member must hold the node's data, and must be responding now.
-//! 3. If the metadata group needs the node's vote, the vote moves to another node, and the departure restarts
-//!    at stage 1.
+//! 3. If the metadata group needs the node's vote, now or after the loss of one machine or zone, the vote
+//!    moves to another node, and the departure restarts at stage 1.
 //! 4. The change is proposed.
 //!
 //! A node that is being reset releases its lease, because its successor does not wait for the lease to
@@ -29,7 +29,7 @@ use crate::membership::departure::{
 };
 use crate::registry::Registry;
 use crate::registry::change::{Change, Outcome};
-use crate::registry::voters::{is_vote_needed, voters_without};
+use crate::registry::voters::{is_vote_needed, is_vote_needed_for_spread, voters_without};
 
 /// Pause between two attempts.
 const PAUSE_MS: u64 = 50;
@@ -359,7 +359,12 @@ impl Cluster {
             .any(|voters| is_vote_needed(&registry, voters, leaving, answers));
         // If a voter left during a change of voters, that change might never end.
         let is_changing = registry.voters.contains(&leaving) && !registry.former_voters.is_empty();
-        if !(is_needed || is_changing) || !registry.nodes.keys().copied().any(lives) {
+        // A better spread is worth waiting for, but it is no reason to refuse the departure.
+        let weakens_spread = !self.has_timed_out(now_ms, departure)
+            && [&registry.voters, &registry.former_voters, &*self.voting]
+                .into_iter()
+                .any(|voters| is_vote_needed_for_spread(&registry, voters, leaving, answers));
+        if !(is_needed || is_changing || weakens_spread) || !registry.nodes.keys().copied().any(lives) {
             return match departure.stage {
                 // Moving the vote took a while, so repeat the earlier checks.
                 Stage::MovingVote => departure.pause(now_ms),

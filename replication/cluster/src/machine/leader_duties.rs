@@ -357,6 +357,16 @@ impl Cluster {
     fn spread_voters(&mut self, now_ms: u64, out: &mut Outputs) {
         let is_due = now_ms.saturating_sub(self.voters_checked_ms) >= VOTERS_EVERY_MS
             || self.registry.voters.iter().any(|voter| !self.can_vote(now_ms, *voter));
+        // A node that gives up its vote in order to leave needs some time for that, or it would get the vote
+        // back.
+        if self
+            .registry
+            .former_voters
+            .difference(&self.registry.voters)
+            .any(|old| self.can_vote(now_ms, *old))
+        {
+            self.voters_checked_ms = now_ms;
+        }
         if !self.registry.former_voters.is_empty() || !is_due {
             return;
         }

@@ -1,6 +1,8 @@
 //! CLUSTER RESET, FORGET and REPLICATE, and a node that stops: none takes the last copy or a needed vote
 //! away.
 
+use holdfast_ids::NodeId;
+
 use super::*;
 use crate::slots::outcome::voiding_change;
 
@@ -151,6 +153,29 @@ fn the_only_voter_leaves_only_when_the_other_node_votes() {
     assert_eq!(answer(&mut w, 1, RESET), Ok(()));
     w.run(1000);
     assert_eq!(w.leader(2), 2);
+}
+
+#[test]
+fn any_machine_may_fail_at_every_moment_while_voters_are_forgotten() {
+    let mut w = three_machines(1);
+    w.link_all();
+    w.run(3000);
+    let survives = |w: &World, voters: &BTreeSet<NodeId>| {
+        let machine = |voter| w.registry(1).nodes.get(voter).map(|node| node.zone.0.as_str());
+        let left_without = |lost| voters.iter().filter_map(machine).filter(|own| *own != lost).count();
+        voters.is_empty() || ["a", "b", "c"].into_iter().all(|lost| left_without(lost) * 2 > voters.len())
+    };
+    for leaving in [4, 5, 6] {
+        w.answers.clear();
+        w.command(1, asked(forget(leaving, 1)));
+        let answered = w.run_until(THREE_MACHINES_TIMEOUT_MS, |w| {
+            let Registry { voters, former_voters, .. } = w.registry(1);
+            assert!(survives(w, voters) && survives(w, former_voters), "{former_voters:?} to {voters:?}");
+            !w.answers.is_empty()
+        });
+        assert!(answered.is_some() && w.answers == [Ok(())], "node {leaving}: {:?}", w.answers);
+        w.run(3000);
+    }
 }
 
 #[test]

@@ -36,6 +36,10 @@ pub const GROUP_MEMBERS_MAX: usize = 12;
 /// A voter that can vote loses its vote only to spread the votes better, and only if
 /// `may_spread` is true, which requires that all voters are healthy. Otherwise the vote might go to a node
 /// that has just died together with another voter.
+///
+/// While a voter is down, a better spread never costs living votes. For example, of five voters in the zones
+/// a, a, a, a and b, the one in b is down, and a node joins in zone c. Three voters in a, b and c would be
+/// spread best, but they could not survive one more failure.
 pub fn desired_voters(
     registry: &Registry,
     can_vote: impl Fn(NodeId) -> bool,
@@ -83,12 +87,19 @@ pub fn desired_voters(
     let zones = BTreeSet::from_iter(candidates.iter().filter_map(|it| registry.availability_zone(it.id)));
     let by_zones = || choose(&|seats| spread_over_zones(registry, on_machines(seats), seats));
     // The zones are ignored if they contradict the machines, because a machine's nodes name different zones.
-    (zones.len() >= DOMAINS_MIN)
-        .then(by_zones)
-        .flatten()
-        .filter(|voters| voters.len() >= DOMAINS_MIN)
-        .or_else(|| choose(&on_machines))
-        .unwrap_or_default()
+    let by_zones = (zones.len() >= DOMAINS_MIN).then(by_zones).flatten().filter(|it| it.len() >= DOMAINS_MIN);
+    let by_machines = choose(&on_machines).unwrap_or_default();
+    let living = |voters: &BTreeSet<NodeId>| voters.iter().filter(|voter| can_vote(**voter)).count();
+    let lead_of_living = |voters: &BTreeSet<NodeId>| 2 * living(voters) as isize - voters.len() as isize;
+    let keeps_living_votes = |voters: &BTreeSet<NodeId>| {
+        living(voters) == voters.len() || lead_of_living(voters) >= lead_of_living(&registry.voters)
+    };
+    match by_zones.filter(keeps_living_votes) {
+        Some(by_zones) => by_zones,
+        // A removal leaves an even number of voters, which cannot stay.
+        None if keeps_living_votes(&by_machines) || registry.voters.len().is_multiple_of(2) => by_machines,
+        None => registry.voters.clone(),
+    }
 }
 
 /// A node that may become or stay a voter. Better candidates sort first.
@@ -139,6 +150,48 @@ pub fn is_vote_needed(
     voters.contains(&node) && voters.iter().filter(continues).count() * 2 <= voters.len()
 }
 
+/// Whether the cluster would come to depend on one machine or one availability zone if `leaving` left while
+/// it is one of `voters`, although other voters could avoid that. For example, five voters on the machines
+/// a, a, b, b and c survive the loss of any machine, but the four that remain after a removal do not.
+pub fn is_vote_needed_for_spread(
+    registry: &Registry,
+    voters: &BTreeSet<NodeId>,
+    leaving: NodeId,
+    is_alive: impl Fn(NodeId) -> bool,
+) -> bool {
+    if !voters.contains(&leaving) {
+        return false;
+    }
+    let stays = |node: NodeId| node != leaving && is_alive(node);
+    let better = desired_without(registry, leaving, stays);
+    let machine = |node: NodeId| registry.nodes.get(&node).map(|record| record.zone.0.as_str());
+    let zone = |node: NodeId| registry.availability_zone(node).map(|zone| zone.0.as_str());
+    let survives =
+        |voters| [survives_any_loss(voters, stays, machine), survives_any_loss(voters, stays, zone)];
+    survives(&better).into_iter().zip(survives(voters)).any(|(then, now)| then && !now)
+}
+
+/// Whether a majority of `voters` is still alive after the loss of any one of the failure domains.
+fn survives_any_loss<'r>(
+    voters: &BTreeSet<NodeId>,
+    is_alive: impl Fn(NodeId) -> bool,
+    domain: impl Fn(NodeId) -> Option<&'r str>,
+) -> bool {
+    let living = Vec::from_iter(voters.iter().copied().filter(|voter| is_alive(*voter)).map(domain));
+    let left_without = |lost: &str| living.iter().filter(|own| **own != Some(lost)).count();
+    living.iter().flatten().map(|lost| left_without(lost)).min().unwrap_or(living.len()) * 2 > voters.len()
+}
+
+fn desired_without(
+    registry: &Registry,
+    leaving: NodeId,
+    is_alive: impl Fn(NodeId) -> bool,
+) -> BTreeSet<NodeId> {
+    let mut after = registry.clone();
+    after.apply(&Change::ResetNode { node: leaving });
+    desired_voters(&after, is_alive, false)
+}
+
 /// The voters that the metadata group should have without `leaving`. `None` if it is no voter, while an
 /// earlier change of voters is unfinished, or when too few of the others are alive.
 pub fn voters_without(
@@ -149,9 +202,7 @@ pub fn voters_without(
     if !registry.voters.contains(&leaving) || !registry.former_voters.is_empty() {
         return None;
     }
-    let mut after = registry.clone();
-    after.apply(&Change::ResetNode { node: leaving });
-    let to = desired_voters(&after, &is_alive, false);
+    let to = desired_without(registry, leaving, &is_alive);
     // `to` may include dead nodes, because a voter stays until another node can take its vote.
     let alive = to.iter().filter(|voter| is_alive(**voter)).count();
     (alive * 2 > to.len()).then_some(to)

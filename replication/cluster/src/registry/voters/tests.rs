@@ -329,3 +329,29 @@ fn the_members_of_the_group_are_spread_over_the_availability_zones() {
     let group = registry.voters.iter().chain(registry.learners.iter().flatten());
     assert_eq!(letters(&registry, group), "aaaabbbbcccc");
 }
+
+#[test]
+fn no_placement_of_five_voters_makes_the_living_ones_fewer_while_some_are_down() {
+    let mut five = spread(&["1", "2", "3", "4", "5"]);
+    update_voters(&mut five, |_| true);
+    for number in 0..4usize.pow(5) {
+        let zones =
+            std::string::String::from_iter((0..5).map(|n| ['a', 'b', 'c', '-'][number >> (2 * n) & 3]));
+        let mut in_zones = five.clone();
+        place(&mut in_zones, &zones);
+        let mut on_machines = five.clone();
+        for (node, machine) in on_machines.nodes.values_mut().zip(zones.chars()) {
+            node.zone.0 = machine.into();
+        }
+        for (registry, dead) in [(&in_zones, 1), (&in_zones, 2), (&on_machines, 1), (&on_machines, 2)] {
+            let is_alive = |node: NodeId| !(1..=dead).any(|n| node == node_id(n));
+            let to = desired_voters(registry, is_alive, false);
+            let living = to.iter().filter(|voter| is_alive(**voter)).count();
+            let may_still_fail = living as isize - (to.len() / 2 + 1) as isize;
+            assert!(
+                living == to.len() || may_still_fail >= 2 - isize::from(dead),
+                "{zones}, {dead} dead: {to:?}"
+            );
+        }
+    }
+}
