@@ -63,7 +63,9 @@ pub fn new_master_for(
     let may_go = quiet().flat_map(|(_, shard_config)| {
         let spares = spare(shard_config);
         let count = spares.len();
-        let can_be_spared = spares.into_iter().filter(move |_| count > barrier);
+        let can_be_spared = spares
+            .into_iter()
+            .filter(move |replica| count > barrier && !is_needed_for_zones(registry, shard_config, *replica));
         can_be_spared.map(move |replica| (replica, shard_config, count))
     });
     // Avoid two copies of a shard on one machine or in one zone, in the new shard and in the old one.
@@ -76,6 +78,16 @@ pub fn new_master_for(
     });
     let goes = goes.map(|(replica, ..)| replica);
     (goes == Some(me)).then_some(to)
+}
+
+/// Whether the shard is in several availability zones, but would be in only one without `replica`. A replica
+/// that has moved does not move back, so a slow restart in another shard would confine this shard for good.
+fn is_needed_for_zones(registry: &Registry, shard_config: &ShardConfig, replica: NodeId) -> bool {
+    let others = || shard_config.members().filter(|other| *other != replica);
+    let is_beside_master = |node| registry.share_availability_zone(node, shard_config.master);
+    registry.availability_zone(replica).is_some()
+        && !is_beside_master(replica)
+        && others().all(is_beside_master)
 }
 
 #[cfg(test)]
@@ -130,7 +142,7 @@ mod tests {
     #[test]
     fn a_replica_goes_to_another_availability_zone_and_leaves_its_shard_in_two_zones() {
         // Master 1 has the replicas 4 and 6, and master 3 has none.
-        for (zones, goes) in [("abcccb", 6), ("abcbca", 6), ("abcacb", 4)] {
+        for (zones, goes) in [("abcccb", 6), ("abcbca", 6), ("abcacb", 4), ("abaacb", 4)] {
             let mut registry = with_a_spare();
             place(&mut registry, zones);
             assert_eq!(to(&registry, goes, 1), Some(node_id(3)), "{zones}");
