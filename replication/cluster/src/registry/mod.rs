@@ -185,11 +185,15 @@ impl Registry {
         self.former_voters.is_empty() || self.voters_confirmed
     }
 
-    /// The nodes that `me` needs in order to serve: the voters, and the members of its own shard. Gossip
-    /// connections to these few nodes are opened first, and are never delayed to save processor time.
+    /// The nodes that `me` needs in order to serve: the voters, and the members of its own shard. For a voter
+    /// they also include all masters, because a master cannot serve until the voter's lease reaches it.
+    /// Gossip connections to these nodes are opened first, and never wait for other handshakes to end.
     pub fn essential_peers(&self, me: NodeId) -> BTreeSet<NodeId> {
         let own_shard = self.shard_of(me).into_iter().flat_map(|(_, shard_config)| shard_config.members());
-        self.voters.iter().chain(&self.former_voters).copied().chain(own_shard).collect()
+        let voters = || self.voters.iter().chain(&self.former_voters).copied();
+        let is_voter = voters().any(|voter| voter == me);
+        let masters = self.shards.values().filter(|_| is_voter).map(|shard_config| shard_config.master);
+        voters().chain(own_shard).chain(masters).collect()
     }
 
     /// The voters other than `me`.

@@ -643,3 +643,13 @@ fn a_node_that_joins_does_not_keep_the_epoch_that_a_handover_has_reserved() {
     apply_ok(&mut registry, add(3, reserved));
     assert!(registry.shards[&shard_id(3)].epoch > reserved);
 }
+
+#[test]
+fn only_a_voter_needs_connections_to_the_masters_of_other_shards() {
+    let registry = cluster(12, 1);
+    let voter = *registry.voters.first().unwrap();
+    let mut masters = (1..=12).map(node_id).filter(|master| !registry.voters.contains(master));
+    let [master, other] = [masters.next().unwrap(), masters.next().unwrap()];
+    assert!(registry.essential_peers(voter).is_superset(&[master, other].into()));
+    assert!(!registry.essential_peers(master).contains(&other));
+}

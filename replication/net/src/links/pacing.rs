@@ -2,8 +2,9 @@
 //! has hundreds of handshakes to do. Without limits they would delay the messages that renew leases, and the
 //! resulting timeouts would cause more handshakes.
 //!
-//! No limit applies in a small cluster, or to the *essential* connections: those to the voters and to the
-//! members of the node's own shard. docs/internals/gossip-scale.md shows the effect.
+//! No limit applies in a small cluster, or to the *essential* connections: those to the voters, those to the
+//! members of the node's own shard, and those from a voter to the masters.
+//! docs/internals/gossip-scale.md shows the effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
