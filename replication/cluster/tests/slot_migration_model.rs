@@ -1,8 +1,8 @@
 //! A model of who owns a slot, checked exhaustively: two shards, one slot that moves between them, and every
 //! order of events within limits. The registry is the real one, and so are the rules by which masters learn
 //! the outcome of a migration. The two shards must never serve the slot at once, and every acknowledged write
-//! must be at the shard that owns it. When any protection is switched off, one of these two properties must
-//! fail.
+//! must be at the shard that owns it. The slot must never move to a shard that an operator has drained. When
+//! any protection is switched off, one of these three properties must fail.
 //!
 //! This model does not check how a shard keeps its writes through failovers; `in_sync_model` does. Here a
 //! shard's next master has what was committed, and nothing else. It leads only when the lease of the old one
@@ -35,25 +35,30 @@ enum Protection {
     SourceKnowsOutcome,
     /// The target drops what it has received only when the change can no longer take effect.
     TargetKnowsOutcome,
+    /// The change is refused when the target is drained.
+    TargetNotDrained,
 }
 
 impl Protection {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::ClosedFirst,
         Self::SourceConfig,
         Self::TargetConfig,
         Self::CommittedFirst,
         Self::SourceKnowsOutcome,
         Self::TargetKnowsOutcome,
+        Self::TargetNotDrained,
     ];
 }
 
-/// How often each of these may happen: writes, proposals to change the owner, and crashes of a master.
+/// How often each of these may happen: writes, proposals to change the owner, crashes of a master, and
+/// commands that mark a shard as drained or remove that mark.
 #[derive(Clone, Copy, Debug)]
 struct Budget {
     writes: u8,
     migrations: u8,
     crashes: u8,
+    drains: u8,
 }
 
 /// The limits of a search, and the protection that is switched off.
@@ -107,6 +112,8 @@ struct State {
     committed: [u8; 2],
     acknowledged: u8,
     proposals: Vec<Proposal>,
+    /// The slot has moved to a shard while that shard was drained.
+    has_refilled: bool,
     left: Budget,
 }
 
@@ -141,13 +148,15 @@ enum Event {
     Restart,
     BeginElection,
     Promote,
+    /// An operator marks the shard as drained, or removes the mark.
+    ToggleDrained,
     /// The metadata group applies or refuses a proposal, and the answer gets lost.
     Apply,
     /// The metadata group refuses a proposal, and the source is told so.
     Refuse,
 }
 
-const EVENTS: [Event; 18] = [
+const EVENTS: [Event; 19] = [
     Event::Write,
     Event::BeginMigration,
     Event::Copy,
@@ -164,6 +173,7 @@ const EVENTS: [Event; 18] = [
     Event::Restart,
     Event::BeginElection,
     Event::Promote,
+    Event::ToggleDrained,
     Event::Apply,
     Event::Refuse,
 ];
@@ -227,6 +237,7 @@ impl State {
             committed: [0; 2],
             acknowledged: 0,
             proposals: Vec::new(),
+            has_refilled: false,
             left,
         }
     }
@@ -262,10 +273,12 @@ impl State {
             let pending = seen.pending.map_or(0, |epoch| epoch.0);
             [seen.epoch.0, u64::from(seen.master.0[0]), pending, seen.generation]
         };
-        let left = [self.left.writes, self.left.migrations, self.left.crashes];
+        let left = [self.left.writes, self.left.migrations, self.left.crashes, self.left.drains];
         let mut key = vec![u64::from(self.is_owner(0)), self.registry.current_epoch.0];
         key.extend(left.map(u64::from));
         key.push(u64::from(self.acknowledged));
+        let flags = [self.has_refilled, self.shard_config(0).is_drained, self.shard_config(1).is_drained];
+        key.extend(flags.map(u64::from));
         for n in 0..2 {
             let (part, seen) = match self.masters[n].map(|master| master.part) {
                 None => (0, None),
@@ -316,6 +329,9 @@ impl Model {
         if self.serves(state, 0) && self.serves(state, 1) {
             return Some("both shards serve the slot");
         }
+        if state.has_refilled {
+            return Some("the slot has moved to a drained shard");
+        }
         let owner = usize::from(!state.is_owner(0));
         let has_all = state.acknowledged & !state.committed[owner] == 0;
         (!has_all).then_some("an acknowledged write is not committed at the shard that owns the slot")
@@ -330,6 +346,11 @@ impl Model {
                 Self::change_master(&mut next, event, n)?
             }
             Event::VoidProposals | Event::LearnOutcome => self.end_migration(&mut next, event, n)?,
+            Event::ToggleDrained => {
+                next.left.drains = next.left.drains.checked_sub(1)?;
+                let is_drained = !state.shard_config(n).is_drained;
+                need(next.apply(&Change::SetDrained { shard: shard(n), is_drained }))?;
+            }
             _ => self.act(&mut next, event, n)?,
         }
         Some(next)
@@ -346,7 +367,12 @@ impl Model {
             target = s.shard_config(1 - from).expected();
         }
         let (slots, to) = (vec![slot()], shard(1 - from));
+        let was_drained = s.shard_config(1 - from).is_drained;
+        if self.is_off(Protection::TargetNotDrained) {
+            Rc::make_mut(&mut s.registry).shards.get_mut(&to)?.is_drained = false;
+        }
         let is_done = s.apply(&Change::MoveSlots { slots, from: shard(from), source, to, target });
+        s.has_refilled |= is_done && was_drained;
         if event == Event::Refuse {
             need(!is_done)?;
             let master = s.masters[from].filter(|master| master.part == proposed)?;
@@ -546,13 +572,13 @@ fn search_and_print(model: &Model) -> Found {
     found
 }
 
-fn limits(writes: u8, migrations: u8, crashes: u8) -> Model {
-    Model { budget: Budget { writes, migrations, crashes }, without: None }
+fn limits(writes: u8, migrations: u8, crashes: u8, drains: u8) -> Model {
+    Model { budget: Budget { writes, migrations, crashes, drains }, without: None }
 }
 
 #[test]
 fn one_shard_at_a_time_serves_a_slot_and_has_every_acknowledged_write() {
-    for model in [limits(2, 2, 1), limits(1, 1, 2)] {
+    for model in [limits(2, 2, 1, 0), limits(1, 1, 2, 0), limits(1, 1, 0, 2), limits(1, 1, 1, 1)] {
         let found = search_and_print(&model);
         assert_eq!(found.fault, None);
         assert!(found.has_moved, "the slot has never moved");
@@ -560,15 +586,15 @@ fn one_shard_at_a_time_serves_a_slot_and_has_every_acknowledged_write() {
 }
 
 #[test]
-fn without_any_of_its_protections_a_moving_slot_has_two_masters_or_lacks_a_write() {
+fn without_any_of_its_protections_a_moving_slot_has_two_masters_lacks_a_write_or_refills_a_shard() {
     for protection in Protection::ALL {
-        let found = search_and_print(&Model { without: Some(protection), ..limits(1, 1, 1) });
+        let found = search_and_print(&Model { without: Some(protection), ..limits(1, 1, 1, 1) });
         assert!(found.fault.is_some(), "without {protection:?} something should go wrong, and nothing does");
     }
 }
 
-/// Searches within the limits that `HOLDFAST_MODEL` gives as `name=number`: `writes migrations crashes`.
-/// `without=` takes the name of a protection to switch off.
+/// Searches within the limits that `HOLDFAST_MODEL` gives as `name=number`: `writes migrations crashes
+/// drains`. `without=` takes the name of a protection to switch off.
 #[test]
 #[ignore = "a tool: it needs HOLDFAST_MODEL"]
 fn search_within_given_limits() {
@@ -580,6 +606,7 @@ fn search_within_given_limits() {
         let is_named = |protection: &Protection| format!("{protection:?}") == name;
         Protection::ALL.into_iter().find(is_named).expect("a protection's name")
     });
-    let model = Model { without, ..limits(number("writes"), number("migrations"), number("crashes")) };
+    let [writes, migrations, crashes, drains] = ["writes", "migrations", "crashes", "drains"].map(number);
+    let model = Model { without, ..limits(writes, migrations, crashes, drains) };
     assert_eq!(search_and_print(&model).fault, None);
 }
