@@ -141,6 +141,19 @@ fn request_of(change: &Change) -> Option<String> {
             durations.node_timeout_ms,
             durations.lease_ms
         ),
+        Change::ReportPlacement { node, placement: Some(placement) } => format!(
+            "node {} is in availability zone {}{}",
+            short(node),
+            placement.zone.0.escape_debug(),
+            if placement.is_preferred { ", which is preferred for masters" } else { "" }
+        ),
+        Change::ReportPlacement { node, placement: None } => {
+            format!("node {} is in no availability zone", short(node))
+        }
+        Change::SetDrained { shard, is_drained: true } => format!("mark shard {} as drained", short(shard)),
+        Change::SetDrained { shard, is_drained: false } => {
+            format!("let shard {} receive slots again", short(shard))
+        }
         Change::SetConfigEpoch { node, epoch, .. } => {
             format!("give epoch {epoch} to the shard of node {}", short(node))
         }
