@@ -49,8 +49,8 @@ pub fn announced(config: &Config, bus_port: u16) -> Announced {
         },
         no_failover: config.is_never_promoted(),
         placement: AvailabilityZone::named(&config.availability_zone).map(|zone| Placement {
+            is_preferred: AvailabilityZone::named(&config.cluster_preferred_zone).as_ref() == Some(&zone),
             zone,
-            is_preferred: config.cluster_preferred_zone == config.availability_zone,
         }),
         seeds: seeds
             .map(|(host, port)| {
