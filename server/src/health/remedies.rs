@@ -126,7 +126,11 @@ fn for_unassigned_slots(node: &Node, nodes: &[Node]) -> &'static str {
 /// The remedy for a member at whose address another node answers.
 fn for_taken_address(gone: &Node, nodes: &[Node]) -> String {
     if nodes.iter().any(|new| new.is_alive && new.address == gone.address) {
-        return "if the new member has cluster-auto-join, no action is needed. Otherwise wait until the new member is in sync, then remove the old member with holdfast cluster remove".to_owned();
+        return format!(
+            "if the new member has joined by itself (cluster-auto-join), no action is needed. If it was added by \
+             a command, wait until it is in sync, then run holdfast cluster remove {}",
+            gone.id
+        );
     }
     // Without the option, a sharded cluster would get an empty master instead of the missing replica.
     let role = if gone.master.is_some() && !gone.is_of_replica_set { " --replica" } else { "" };

@@ -82,6 +82,19 @@ pub struct ZoneSafety {
     pub verdict: String,
 }
 
+impl ZoneSafety {
+    /// Withdraws a positive verdict, because it rests on the view of a node that is not up to date.
+    pub(super) fn outdated(self) -> Self {
+        let verdict =
+            "it is not known whether one may fail: the asked node is not up to date. Ask another node";
+        if self.any_may_fail {
+            Self { any_may_fail: false, verdict: verdict.to_owned(), ..self }
+        } else {
+            self
+        }
+    }
+}
+
 /// Judges the loss of each zone. `None` if no node has an `availability-zone`.
 pub(super) fn safety(nodes: &[Node]) -> Option<ZoneSafety> {
     let names: BTreeSet<String> = nodes.iter().filter_map(|node| node.zone.clone()).collect();
@@ -124,8 +137,17 @@ fn why_needed(nodes: &[Node], zone: &str, zone_count: usize) -> Option<String> {
     let successors = left().filter(|node| node.is_copy && !node.is_never_promoted);
     let covered: BTreeSet<&String> =
         successors.map(|node| node.master.as_ref().unwrap_or(&node.id)).collect();
-    let master = nodes.iter().find(|node| !node.slots.is_empty() && !covered.contains(&node.id))?;
-    Some(format!("no node in another zone could take over from {}", master.address))
+    let mut masters = nodes.iter().filter(|node| !node.slots.is_empty());
+    if let Some(master) = masters.clone().find(|node| !covered.contains(&node.id)) {
+        return Some(format!("no node in another zone could take over from {}", master.address));
+    }
+    let master = masters.find(|master| {
+        let minimum = master.stats.as_ref().and_then(|it| it.safety.settings.get("min-replicas-to-write"));
+        let copies =
+            left().filter(|node| node.is_copy && *node.master.as_ref().unwrap_or(&node.id) == master.id);
+        minimum.and_then(|minimum| minimum.parse().ok()) >= Some(copies.count())
+    })?;
+    Some(format!("the shard of {} would reject writes, because of min-replicas-to-write", master.address))
 }
 
 /// Reports each zone and each large machine of which no node answers, and removes its nodes from `dead`.
@@ -175,6 +197,18 @@ mod tests {
     /// Six masters, and then their replicas. Each letter of `places` names the zone of one node, or its
     /// machine if `are_zones` is false. Nodes with a capital letter vote.
     fn state(places: &str, are_zones: bool, dead: &[usize]) -> ClusterState {
+        state_with(places, are_zones, dead, [&[], &[]])
+    }
+
+    /// As [`state`], with further fields in the asked node's CLUSTER INFO and in the answer of each node.
+    fn state_with(
+        places: &str,
+        are_zones: bool,
+        dead: &[usize],
+        fields: [&[(&str, &str)]; 2],
+    ) -> ClusterState {
+        let [of_asked, of_each] =
+            fields.map(|all| Fields::from_iter(all.iter().map(|&(name, value)| (name.into(), value.into()))));
         let id = |n: usize| NodeId([n as u8 + 1; 20]);
         let (mut registry, mut lines, mut answers, mut voters) =
             (Registry::default(), String::new(), vec![], vec![]);
@@ -207,12 +241,33 @@ mod tests {
             };
             let more = [("in_sync", "1"), ("master_link_status", "up"), ("format_level", "2")];
             own.extend(more.map(|(name, value)| (name.to_owned(), value.to_owned())));
+            own.extend(of_each.clone());
             answers.push(if dead.contains(&n) { Err(NoAnswer::NotListening) } else { Ok(own) });
             voters.extend(letter.is_uppercase().then(|| id(n).to_string()));
         }
         let mut info = Fields::from_iter(lists(&registry).map(|(name, list)| (name.to_owned(), list)));
         info.insert("cluster_metadata_voters".into(), voters.join(","));
+        info.extend(of_asked);
         ClusterState::of(&info, parse_nodes(&lines), answers)
+    }
+
+    #[test]
+    fn nothing_may_fail_by_an_outdated_view_or_if_writes_would_then_stop() {
+        let may_fail = |of_asked: &[(&str, &str)], of_each: &[(&str, &str)]| {
+            let state = state_with("AABBCCBbccaa", true, &[], [of_asked, of_each]);
+            (state.machines_that_may_fail, state.zones.unwrap().any_may_fail)
+        };
+        let [older, newer] = [[("cluster_current_epoch", "4")], [("cluster_current_epoch", "5")]];
+        assert_eq!(may_fail(&newer, &older), (1, true));
+        assert_eq!(may_fail(&older, &newer), (0, false));
+        assert_eq!(
+            may_fail(&[("cluster_down_reason", holdfast_ids::Cause::Minority.name())], &[]),
+            (0, false)
+        );
+        assert!(!may_fail(&[], &[("setting_min-replicas-to-write", "1")]).1);
+        let dropped = format!("id={},in_sync=no", NodeId([7; 20]));
+        let is_cut_off = ("cluster_down_reason", holdfast_ids::Cause::Minority.name());
+        assert_eq!(may_fail(&[], &[("sync_replica0", &dropped), is_cut_off]), (0, false));
     }
 
     #[test]

@@ -6,7 +6,7 @@ mod reports;
 mod stats;
 
 use holdfast_cluster::Obstacle;
-use holdfast_ids::SLOT_COUNT;
+use holdfast_ids::{Cause, SLOT_COUNT};
 use holdfast_protocol::node_line::{Fields, NodeLine, address_text, parse_parts};
 use serde::Serialize;
 
@@ -107,12 +107,17 @@ impl ClusterState {
         let down_reason = why_down(&reports, &nodes).or(unassigned.cloned());
         let problems = safety::problems(&nodes, platform::wall_clock_ms() / 1000);
         let shards = safety::shards(&nodes);
+        let is_view_current = is_view_current(info, &answers);
         Self {
             is_well: down_reason.is_none() && are_all_assigned && problems.is_empty(),
             replica_set,
             problems,
-            machines_that_may_fail: safety::machines_that_may_fail(&nodes, &shards),
-            zones: zones::safety(&nodes),
+            machines_that_may_fail: if is_view_current {
+                safety::machines_that_may_fail(&nodes, &shards)
+            } else {
+                0
+            },
+            zones: zones::safety(&nodes).map(|zones| if is_view_current { zones } else { zones.outdated() }),
             shards,
             down_reason,
             is_service_unknown: is_service_unknown(&reports, &nodes),
@@ -125,6 +130,18 @@ impl ClusterState {
             nodes,
         }
     }
+}
+
+/// Whether the asked node, whose CLUSTER INFO is `info`, knows the present masters and in-sync sets. A node
+/// that is cut off, or has just started, may still list a failed-over master or a dropped replica.
+fn is_view_current(info: &Fields, answers: &[Answer]) -> bool {
+    let epoch = |fields: &Fields| fields.get("cluster_current_epoch")?.parse::<u64>().ok();
+    let reason = info.get("cluster_down_reason");
+    let is_out_of_touch = [Cause::Minority, Cause::CatchingUpWithTheGroup]
+        .iter()
+        .any(|it| reason.is_some_and(|own| own == it.name()));
+    !is_out_of_touch
+        && epoch(info).is_none_or(|own| answers.iter().flatten().all(|it| epoch(it) <= Some(own)))
 }
 
 /// Why some slots are not served, although they have an owner. Only nodes with slots count, because one
@@ -208,9 +225,11 @@ fn role(line: &NodeLine, is_of_replica_set: bool) -> &'static str {
 }
 
 /// Whether the node runs and holds every acknowledged write of its shard.
-fn is_copy(report: &Report<'_>, state: &NodeState) -> bool {
+fn is_copy(report: &Report<'_>, reports: &Reports<'_>, state: &NodeState) -> bool {
     let line = report.line;
-    let is_in_sync = matches!(state, NodeState::InSync | NodeState::Follows) || line.has("insync");
+    // The master learns that a replica was dropped before the asked node does.
+    let is_listed = line.has("insync") && !reports.is_dropped(&line.id);
+    let is_in_sync = matches!(state, NodeState::InSync | NodeState::Follows) || is_listed;
     report.is_alive()
         && !line.has("witness")
         && !report.is_unchecked()
@@ -243,7 +262,7 @@ fn node(report: &Report<'_>, reports: &Reports<'_>, listed: &Listed, is_of_repli
         is_alive: report.is_alive(),
         is_unchecked: report.is_unchecked(),
         is_late: report.is_late(),
-        is_copy: is_copy(report, &state),
+        is_copy: is_copy(report, reports, &state),
         votes: reports.voters.contains(&line.id.as_str()),
         cannot_vote: info.is_some_and(|info| !info.can_vote),
         is_never_promoted: line.master.is_some() && line.has("nofailover"),

@@ -142,6 +142,11 @@ impl<'a> Reports<'a> {
         self.infos().filter_map(|info| info.replicas.get(id)).last()
     }
 
+    /// Whether a master reports that the replica with this ID is out of its in-sync set.
+    pub fn is_dropped(&self, id: &str) -> bool {
+        matches!(self.membership_of(id), Some(Membership::Out(_)))
+    }
+
     /// Returns what is known about the master of `node`, or `None` if `node` is not a replica.
     fn master_of(&self, node: &Report<'_>) -> Option<Master<'_>> {
         let Some(master) = self.of(node.line.master.as_ref()?) else { return Some(Master::Missing) };
