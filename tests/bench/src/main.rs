@@ -66,7 +66,7 @@ fn main() -> ExitCode {
     if arguments.peek().is_some_and(|first| first == servers::NODE_VERB) {
         return holdfast_server::main(arguments.skip(1).collect());
     }
-    if arguments.peek().is_some_and(|first| first == "import" || first == "--version") {
+    if arguments.peek().is_some_and(|first| ["import", "cluster", "--version"].iter().any(|it| first == it)) {
         return holdfast_tools::main();
     }
     match run(&Options::parse()) {

@@ -56,7 +56,7 @@ fn the_servers_can_be_measured_as_cluster_nodes() {
 
 /// Every section, in parts that run side by side. Most of the time they wait for redis-server, which
 /// takes two seconds until it serves as a cluster node.
-const PARTS: [&[&str]; 7] = [
+const PARTS: [&[&str]; 8] = [
     &["single", "pipelined", "workers", "always", "always-reads"],
     &["in-sync", "restart", "checkpoint", "replica"],
     &["growth", "shapes", "applications", "partitioned", "import"],
@@ -64,6 +64,7 @@ const PARTS: [&[&str]; 7] = [
     &["replica-set"],
     &["large"],
     &["documents"],
+    &["many-nodes"],
 ];
 
 fn sections_run(part: usize) {
@@ -79,6 +80,7 @@ fn sections_run(part: usize) {
         "large" => &["--rows", "list"],
         // The others install faiss, or wait for a failover.
         "documents" => &["--rows", "whole,field,indexed"],
+        "many-nodes" => &["--rows", "6"],
         _ => &[],
     };
     let text = bench(&[&options[..], &["--peer", "redis"], rows].concat());
@@ -124,6 +126,11 @@ fn large_keys_are_measured_at_a_tiny_size() {
 #[test]
 fn documents_are_measured_at_a_tiny_size() {
     sections_run(6);
+}
+
+#[test]
+fn a_cluster_in_three_zones_is_measured_at_a_tiny_size() {
+    sections_run(7);
 }
 
 #[test]

@@ -43,6 +43,8 @@ mod documents;
 mod shapes;
 /// Sharded clusters and single nodes: losses, failover, size, moving slots.
 mod front;
+/// Clusters of up to a hundred nodes.
+mod many_nodes;
 
 use anyhow::{Result, bail};
 
@@ -91,6 +93,7 @@ pub const SECTIONS: &[Section] = &[
     Section { name: "documents", title: "JSON and search", run: documents::rows },
     Section { name: "shapes", title: "Shapes of work", run: shapes::table },
     Section { name: "front", title: "Clusters and single nodes", run: front::table },
+    Section { name: "many-nodes", title: "Clusters of many nodes", run: many_nodes::table },
 ];
 
 /// The sections with these names, or all sections when there are no names. They come in the order of the
