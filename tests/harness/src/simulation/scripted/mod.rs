@@ -158,12 +158,16 @@ pub enum ScriptedScenario {
     OnlyReplicaPaused,
     /// The master of a replica set loses its large packets, and is then destroyed.
     SetLargePacketsLost,
+    /// The three machines are distant regions. The region that is preferred for the masters is destroyed.
+    DistantZones,
+    /// The same in a replica set.
+    SetDistantZones,
     /// A source and its standby, with random faults and remedies on either side.
     TwoRegions,
 }
 
 /// All scenarios.
-pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 52] = [
+pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 54] = [
     ScriptedScenario::IsolatedMaster,
     ScriptedScenario::PatientClients,
     ScriptedScenario::LoneMaster,
@@ -215,6 +219,8 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 52] = [
     ScriptedScenario::BulkOverSlowLink,
     ScriptedScenario::OnlyReplicaPaused,
     ScriptedScenario::SetLargePacketsLost,
+    ScriptedScenario::DistantZones,
+    ScriptedScenario::SetDistantZones,
     ScriptedScenario::TwoRegions,
 ];
 
@@ -232,6 +238,7 @@ impl ScriptedScenario {
             | Self::SetInterruptedLinks
             | Self::SetVocabulary
             | Self::SetLargePacketsLost
+            | Self::SetDistantZones
             | Self::SetBacklog => Layout::ThreeCopies,
             Self::BulkOverSlowLink | Self::OnlyReplicaPaused => Layout::TwoCopiesAndWitness,
             Self::SetHandoversWithWitness | Self::SetFailovers | Self::SetFork | Self::SetLostDisks => {
@@ -262,6 +269,9 @@ impl Simulation {
                     member: SickMember::Master,
                     writes: Writes::Light,
                 });
+            }
+            ScriptedScenario::DistantZones | ScriptedScenario::SetDistantZones => {
+                return self.lose_preferred_region();
             }
             ScriptedScenario::TwoRegions => return super::regions::play(self),
             _ if self.layout.is_replica_set() => return self.play_on_replica_set(scripted),
@@ -390,6 +400,8 @@ impl Simulation {
             | ScriptedScenario::BulkOverSlowLink
             | ScriptedScenario::OnlyReplicaPaused
             | ScriptedScenario::SetLargePacketsLost
+            | ScriptedScenario::DistantZones
+            | ScriptedScenario::SetDistantZones
             | ScriptedScenario::TwoRegions => {
                 unreachable!("it has been played above")
             }

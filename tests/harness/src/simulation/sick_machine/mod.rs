@@ -7,3 +7,5 @@ pub mod combination;
 mod writers;
 /// The runs and their checks.
 mod runs;
+/// A run in which the machines are far apart, and one is destroyed without having been sick.
+mod distant_zones;

@@ -42,8 +42,8 @@ const BACKLOG_BYTES_MAX: u64 = 3 << 20;
 const PAUSED_FOR: Duration = Duration::from_secs(16);
 
 /// The clients of a run.
-struct Writers {
-    light: Vec<Rc<Writer>>,
+pub(super) struct Writers {
+    pub light: Vec<Rc<Writer>>,
     bulk: Option<Rc<Writer>>,
 }
 
@@ -124,12 +124,12 @@ impl Simulation {
         Ok(format!("writes were served {wait:?} after the replica went on"))
     }
 
-    fn now(&self) -> Tick {
+    pub(super) fn now(&self) -> Tick {
         self.elapsed().as_millis() as Tick
     }
 
-    /// Forms the cluster with right clocks, the default timers, the newest formats, and these options.
-    fn begin_as_shipped(&mut self, options: &[(&str, &str)]) {
+    /// Gives the nodes right clocks, the default timers, the newest formats, and these options.
+    pub(super) fn configure_as_shipped(&mut self, options: &[(&str, &str)]) {
         let timeout_ms = SLOW_NODE_TIMEOUT.as_millis().to_string();
         // The log is in memory, so it is smaller than by default. It still has all that a replica misses.
         let usual = [
@@ -143,6 +143,11 @@ impl Simulation {
             self.world.set_clock(node.index, 0);
         }
         SHARDS_FOLLOW_FORMAT_LEVEL.set(true);
+    }
+
+    /// Forms the cluster after [`Self::configure_as_shipped`].
+    fn begin_as_shipped(&mut self, options: &[(&str, &str)]) {
+        self.configure_as_shipped(options);
         self.begin();
         let mut levels =
             self.nodes.iter().filter_map(|node| node.store()).map(|store| store.slots().format_level());
@@ -164,7 +169,7 @@ impl Simulation {
 
     /// Starts a light writer at the master of each shard, and waits until they all write. A replica set gets
     /// another one, at the service port of a member on a healthy machine.
-    fn start_writers(&mut self, writes: Writes, sick_machine: usize) -> Result<Writers, String> {
+    pub(super) fn start_writers(&mut self, writes: Writes, sick_machine: usize) -> Result<Writers, String> {
         let (lines, addresses) = (self.lines_of(0), self.addresses());
         let mut writers = Writers { light: Vec::new(), bulk: None };
         for master in lines.iter().filter(|line| line.has_slots()) {
@@ -247,7 +252,7 @@ impl Simulation {
     }
 
     /// How often a shard's commands have been served by another node than before.
-    fn count_master_changes(&self) -> usize {
+    pub(super) fn count_master_changes(&self) -> usize {
         let (mut served, mut masters) = (self.world.served(), BTreeMap::new());
         served.sort_by_key(|command| command.at);
         served
@@ -260,7 +265,11 @@ impl Simulation {
 
     /// Checks that the machines that are left take writes, and have all acknowledged ones. Returns how long
     /// the light writers had to wait.
-    fn check_survivors(&mut self, writers: &Writers, destroyed: usize) -> Result<Duration, String> {
+    pub(super) fn check_survivors(
+        &mut self,
+        writers: &Writers,
+        destroyed: usize,
+    ) -> Result<Duration, String> {
         let outage = self.wait_for_light_writes(writers)?;
         let survivors = self.nodes.iter().filter(|node| self.layout.machine(node.index) != destroyed);
         let addresses: Vec<SocketAddr> = survivors.map(|node| node.address()).collect();
