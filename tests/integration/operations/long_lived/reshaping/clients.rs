@@ -112,7 +112,9 @@ impl Clients {
         });
         for key in 0..KEYS {
             let acknowledged = self.acknowledged(key);
-            let list = self.call(&["LRANGE", &list_name(key), "0", "-1"]).array();
+            // SORT counts as a write, so only a master answers it. A replica that has just lost its disk
+            // would answer LRANGE with the little that it has copied so far.
+            let list = self.call(&["SORT", &list_name(key), "ALPHA"]).array();
             let found = BTreeSet::from_iter(list.iter().map(Reply::text));
             assert_eq!(found.len(), list.len(), "list {key} has a number twice");
             let lost = acknowledged.iter().find(|number| !found.contains(&element(**number)));
