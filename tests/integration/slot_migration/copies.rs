@@ -58,6 +58,39 @@ fn slots_keep_their_copies_unless_the_operator_accepts_fewer() {
 }
 
 #[test]
+fn a_new_node_that_loses_its_disk_while_it_is_added_leaves_no_member_behind() {
+    let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "lost-while-added", 0, &[]);
+    let nodes = ["a", "b", "c", "a", "b"].map(|machine| start_on(&mut cluster, machine));
+    let [first, first_replica, third_copy, new, new_replica] = &nodes;
+    let run = |line: &str| tool(&format!("cluster {line} --node {first}"));
+    tool(&format!("cluster create {first} {first_replica}")).unwrap();
+    run(&format!("add {third_copy} --replica")).unwrap();
+    cluster.wait_for_three_voters();
+    run(&format!("add {new_replica}")).unwrap();
+    let lost = cluster.id(4);
+    cluster.kill9(4);
+    std::fs::remove_dir_all(cluster.directory_of(4)).unwrap();
+    std::fs::create_dir(cluster.directory_of(4)).unwrap();
+    cluster.restart(4);
+    run(&format!("add {new} --with-replica {new_replica} --force")).unwrap();
+    assert!(!cluster.nodes[0].say("CLUSTER NODES").contains(&lost));
+}
+
+#[test]
+fn a_node_of_another_cluster_is_refused_and_keeps_its_functions() {
+    let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "foreign", 0, &[]);
+    let nodes = ["a", "b", "a", "b"].map(|machine| start_on(&mut cluster, machine));
+    for (master, name) in [(0, "staging"), (2, "production")] {
+        tool(&format!("cluster create {} {}", nodes[master], nodes[master + 1])).unwrap();
+        let library =
+            format!("#!lua name=shop\nredis.register_function('name', function() return '{name}' end)");
+        assert_eq!(cluster.ask(master, &["FUNCTION", "LOAD", &library]).text(), "shop");
+    }
+    tool(&format!("cluster add {} --node {}", nodes[2], nodes[0])).unwrap_err();
+    assert_eq!(cluster.ask(2, &["FCALL", "name", "0"]).text(), "production");
+}
+
+#[test]
 fn no_slot_moves_from_or_to_a_master_that_lacks_the_replicas_of_min_replicas_to_write() {
     let mut cluster = ClusterUnderTest::formed(SUITE, "minimum", OPTIONS);
     let (lacking, other) = (cluster.master_of_slot(0, 0), cluster.master_of_slot(0, 16383));
@@ -92,6 +125,17 @@ fn whole_shards_join_and_leave_and_a_drained_shard_gets_no_slots_meanwhile() {
     let add_second = format!("add {second} --with-replica {second_replica}");
     assert_has(&run(&add_second).unwrap(), &["8192 slots were moved"]);
     assert_has(&run(&add_second).unwrap(), &["is a replica already", "no slots have to move"]);
+    // The keys of the second shard do not fit into the first one, so the shard is not even marked.
+    assert_eq!(
+        cluster.nodes[2].say(&format!("SETRANGE {} 9000000 x", cluster.key_served_by(2, "large"))),
+        "9000001"
+    );
+    let limit = cluster.client(0).info::<u64>("used_memory") + 4_000_000;
+    assert!(cluster.ask(0, &["CONFIG", "SET", "maxmemory", &limit.to_string()]).is_ok());
+    assert_has(&run(&format!("drain {second}")).unwrap_err(), &["no slots were moved", "its maxmemory is"]);
+    assert!(!cluster.nodes[0].say("CLUSTER NODES").contains("drained"));
+    assert!(cluster.ask(0, &["CONFIG", "SET", "maxmemory", "0"]).is_ok());
+    assert_eq!(cluster.nodes[2].say(&format!("DEL {}", cluster.key_served_by(2, "large"))), "1");
     run(&format!("drain {second}")).unwrap();
     // Nothing gives the drained shard slots, until the operator takes it back.
     assert_has(&run("rebalance").unwrap(), &["no slots have to move"]);

@@ -12,6 +12,7 @@ use holdfast_server::health::placement::master_for;
 
 use super::balance::{CopiesOption, Goal, Plan, copy_functions};
 use super::migration::{POLL_INTERVAL, wait_for_migrations};
+use super::remove::remove_member;
 use super::task::{Task, check_no_takeover, master_of, members_of};
 use crate::client::errors::Failure;
 use crate::client::login::Login;
@@ -72,7 +73,11 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         wait_for_migrations(task)?;
         let plan = Plan::for_cluster(&task.cluster, Goal::Fill(&id))?;
         match copies.shortfall(&task.cluster, &plan.routes())? {
-            None => plan.print(task.out).and_then(|()| plan.carry_out(task, *copies)),
+            None => {
+                plan.print(task.out)?;
+                plan.check_memory(&task.cluster.login, *copies, task.out)?;
+                plan.carry_out(task, *copies)
+            }
             Some(shortfall) if with_replica.is_empty() => Ok(writeln!(
                 task.out,
                 "no slots were moved yet: {shortfall}\nThen move the slots: holdfast cluster rebalance"
@@ -203,7 +208,9 @@ fn join(cluster: &NamedNode, node: &str, role: Role<'_>, out: &mut dyn Write) ->
         );
         // Every master must have the same function libraries. Otherwise clients could no longer call their
         // functions after a slot has migrated.
-        if !is_replica_set && new.replica_set()?.is_none() {
+        // A node that is in use, perhaps in another cluster, must keep its own functions: it may be refused.
+        let is_unused = matches!(&new.cluster_nodes()?[..], [own] if own.slots.is_empty());
+        if !is_replica_set && is_unused && new.replica_set()?.is_none() {
             match copy_functions(&mut known, &mut new) {
                 // With `min-replicas-to-write`, the node accepts no write until it has replicas. The
                 // functions are then copied later, before the node gets its first slots.
@@ -229,6 +236,7 @@ fn join(cluster: &NamedNode, node: &str, role: Role<'_>, out: &mut dyn Write) ->
             if is_replica_set { "replica set" } else { "cluster" }
         )?;
     }
+    remove_empty_predecessors(cluster, &id, out)?;
     if is_witness {
         writeln!(
             out,
@@ -270,6 +278,24 @@ fn join(cluster: &NamedNode, node: &str, role: Role<'_>, out: &mut dyn Write) ->
         return Ok(None);
     }
     Ok(Some(id))
+}
+
+/// Removes the members that had the address of the node `id` before it, and never got a role. Such a member
+/// remains if a new node loses its disk just after it has joined. It has no data, but it would count as a
+/// failed master, which stops every later rebalancing.
+fn remove_empty_predecessors(cluster: &NamedNode, id: &str, out: &mut dyn Write) -> Result<()> {
+    let lines = cluster.connect()?.cluster_nodes()?;
+    let Some(new) = lines.iter().find(|line| line.id == id) else { return Ok(()) };
+    let is_empty_master = |line: &NodeLine| {
+        line.master.is_none() && line.slots.is_empty() && members_of(&lines, line).count() == 1
+    };
+    for old in lines.iter().filter(|line| line.id != id && line.address() == new.address()) {
+        if is_empty_master(old) {
+            remove_member(cluster, &old.id, &mut std::io::sink())?;
+            writeln!(out, "removed {}, an earlier member at this address that held no data", old.id)?;
+        }
+    }
+    Ok(())
 }
 
 /// The id of a member of the shard that has a node at this address. That node need not be running if the

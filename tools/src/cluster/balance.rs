@@ -112,7 +112,12 @@ pub(super) fn copy_functions(source: &mut NodeClient, target: &mut NodeClient) -
     if functions == target.call::<Vec<u8>>(&["FUNCTION", "DUMP"])? {
         return Ok(());
     }
-    target.call_with(&["FUNCTION", "RESTORE"], &[&functions, b"REPLACE"])
+    target.call_with(&["FUNCTION", "RESTORE"], &[&functions, b"REPLACE"]).with_context(|| {
+        format!(
+            "cannot copy the functions to {}. If that node has outdated libraries, run FUNCTION FLUSH on it",
+            target.address
+        )
+    })
 }
 
 /// Decides the weights of the masters. A drained shard always has weight 0. A shard without slots may still
@@ -179,13 +184,52 @@ impl Plan {
     fn show(&self, cluster: &NamedNode, copies: CopiesOption, out: &mut dyn Write) -> Result<()> {
         self.print(out)?;
         check_copies(cluster, copies, &self.routes()).context("no slots would be moved")?;
+        self.check_memory(&cluster.login, copies, out).context("no slots would be moved")?;
         Ok(writeln!(out, "{}", self.summary("would be"))?)
     }
 
-    /// Prints the plan, and refuses it if slots would have fewer copies.
+    /// Refuses a plan whose keys would not fit below a target's `maxmemory`, because it would fail halfway. A
+    /// target that evicts keys takes any amount, so it only gets a warning.
+    pub(super) fn check_memory(
+        &self,
+        login: &Login,
+        copies: CopiesOption,
+        out: &mut dyn Write,
+    ) -> Result<()> {
+        let Some(sizes) = &self.sizes else { return Ok(()) };
+        for (index, master) in self.masters.iter().enumerate() {
+            let bytes = |is_chosen: &dyn Fn(&&PlannedMigration) -> bool| -> u64 {
+                let slots = self.migrations.iter().filter(is_chosen).flat_map(|one| &one.slots);
+                slots.map(|slot| sizes[usize::from(*slot)]).sum()
+            };
+            let gain = bytes(&|one| one.to == index).saturating_sub(bytes(&|one| one.from == index));
+            if gain == 0 {
+                continue;
+            }
+            let address = master.address();
+            let info = NodeClient::at(&address, login)?.fields(&["INFO", "memory"])?;
+            let number = |name| info.get(name).and_then(|value| value.parse::<u64>().ok()).unwrap_or(0);
+            let [limit, used] = ["maxmemory", "used_memory"].map(number);
+            if limit == 0 || used + gain <= limit {
+                continue;
+            }
+            let text = format!(
+                "{address} would need {}, but its maxmemory is {}",
+                human_bytes(used + gain),
+                human_bytes(limit)
+            );
+            let evicts = info.get("maxmemory_policy").is_some_and(|policy| policy != "noeviction");
+            ensure!(evicts || copies.force, "{text}. Raise maxmemory, or add a shard first");
+            writeln!(out, "warning: {text}{}", if evicts { ", so it will evict keys" } else { "" })?;
+        }
+        Ok(())
+    }
+
+    /// Prints the plan, and refuses it if slots would have fewer copies, or would not fit.
     pub(super) fn check(&self, task: &mut Task<'_>, copies: CopiesOption) -> Result<()> {
         self.print(task.out)?;
-        check_copies(&task.cluster, copies, &self.routes()).context("no slots were moved")
+        check_copies(&task.cluster, copies, &self.routes()).context("no slots were moved")?;
+        self.check_memory(&task.cluster.login, copies, task.out).context("no slots were moved")
     }
 
     pub(super) fn carry_out(&self, task: &mut Task<'_>, copies: CopiesOption) -> Result<()> {

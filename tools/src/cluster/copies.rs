@@ -55,6 +55,12 @@ impl fmt::Display for Shortfall {
              {afterwards} at {target}. "
         )?;
         match cause {
+            Cause::TooFewMembers if afterwards.nodes >= now.nodes && afterwards.machines >= now.machines => {
+                write!(
+                    f,
+                    "First add a replica in another zone: holdfast cluster add NEW:PORT --replica-of {target}"
+                )
+            }
             Cause::TooFewMembers if afterwards.nodes >= now.nodes => {
                 write!(f, "First put that shard's copies on different machines: holdfast status says how")
             }
@@ -88,7 +94,12 @@ pub(super) fn find_shortfall(cluster: &NamedNode, routes: &[Route<'_>]) -> Resul
 fn shortfall(nodes: &[Node], Route { from, to }: Route<'_>) -> Result<Option<Shortfall>> {
     let members = |master: &NodeLine| {
         let is_member = |node: &&Node| *node.master.as_ref().unwrap_or(&node.id) == master.id;
-        let members = Vec::from_iter(nodes.iter().filter(is_member));
+        // A member that has lost its disk is listed for a while beside its replacement at the same address.
+        let is_replaced = |old: &Node| {
+            let mut others = nodes.iter().filter(is_member).filter(|new| new.id != old.id);
+            !old.is_alive && others.any(|new| new.is_alive && new.address == old.address)
+        };
+        let members = Vec::from_iter(nodes.iter().filter(is_member).filter(|node| !is_replaced(node)));
         if members.is_empty() {
             bail!(Setback::Changing(format!("{} is no longer a master", master.address())));
         }
@@ -118,7 +129,8 @@ mod tests {
     use super::*;
 
     /// Why slots may not move between two shards. Each letter is the machine of one member, the master first.
-    /// A capital letter stands for a replica that is not in sync.
+    /// A capital letter stands for a replica that is not in sync. A `-` stands for a dead replica, whose
+    /// address the member before it has taken.
     fn cause(source: &str, target: &str) -> Option<Cause> {
         let mut nodes = Vec::new();
         for (master, machines) in [("from", source), ("to", target)] {
@@ -126,7 +138,8 @@ mod tests {
                 id: if index == 0 { master.into() } else { format!("{master}{index}") },
                 master: (index > 0).then(|| master.into()),
                 machine: machine.to_lowercase().collect(),
-                is_alive: true,
+                address: format!("{master}:{}", index - usize::from(machine == '-')),
+                is_alive: machine != '-',
                 is_copy: machine.is_lowercase(),
                 stats: Some(Default::default()),
                 ..Node::default()
@@ -145,5 +158,6 @@ mod tests {
             assert_eq!(cause(source, target), Some(Cause::TooFewMembers), "{source} to {target}");
         }
         assert_eq!(cause("ab", "cD"), Some(Cause::MemberNotWell));
+        assert_eq!(cause("ab-", "cd"), None, "a member and its replacement are one copy");
     }
 }

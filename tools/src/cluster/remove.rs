@@ -140,7 +140,7 @@ fn remove_replacements(task: &mut Task<'_>, addresses: &[String]) -> Result<()> 
 }
 
 /// Removes the member with this id.
-fn remove_member(cluster: &NamedNode, id: &str, out: &mut dyn Write) -> Result<()> {
+pub(super) fn remove_member(cluster: &NamedNode, id: &str, out: &mut dyn Write) -> Result<()> {
     let mut known = cluster.connect()?;
     let lines = known.cluster_nodes()?;
     let is_replica_set = known.replica_set()?.is_some();
