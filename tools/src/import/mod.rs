@@ -280,10 +280,16 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         }
         if writes_of(&mut node) != changes_before {
             print_line(format!(
-                "warning: {} took writes during the copy, and the target may lack them. Stop its writers first, or use --follow",
+                "warning: {} took writes during the copy, and the target may lack them. Stop its writers first, or use --follow (from holdfast: holdfast standby follow)",
                 node.address
             ));
         }
+    }
+    // The keys of a slot that has moved to a master which was already copied, or is new, were never seen.
+    if is_from_cluster && slot_groups(&Masters::ask(from, from_login)?) != slot_groups(&sources) {
+        problems.push(format!(
+            "slots of {from} have moved during the copy, so keys may be missing. Run the import again"
+        ));
     }
     // Raise them again, because the source may have issued more tokens during the copy.
     if are_tokens_raised {
@@ -333,6 +339,11 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         ));
     }
     if problems.is_empty() { Ok(()) } else { bail!("{}", problems.join("; ")) }
+}
+
+/// The slots of each master. A failover does not change the result, but a slot migration does.
+fn slot_groups(masters: &Masters) -> std::collections::BTreeSet<Vec<u16>> {
+    masters.members.iter().flatten().map(|line| line.slot_numbers()).filter(|it| !it.is_empty()).collect()
 }
 
 /// Raises the target's fencing tokens above the source's, and returns whether that has succeeded. A failure
