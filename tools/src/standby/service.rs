@@ -371,7 +371,8 @@ impl Service {
             return Ok(());
         }
         self.pair.sides[1 - side].look();
-        let ready = match trouble {
+        // Judge the source's newest state, because it may have begun to use another database.
+        let ready = match trouble.map(str::to_owned).or_else(|| self.pair.unfit(side)) {
             Some(trouble) => Err(anyhow::anyhow!("{trouble}")),
             None => switch::check_ready(&self.pair, side, session, max_pause),
         };
