@@ -1,7 +1,7 @@
 //! Reads the logs in nodes' directories, one shard after the other. The logs of a shard's members are joined
 //! into one. Discarded records come directly before the epoch that has replaced them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -9,7 +9,7 @@ use holdfast_archive::names::TimelineId;
 use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId, SlotId};
 use holdfast_server::platform::time::utc;
 use holdfast_storage::log::format::HeaderFault;
-use holdfast_storage::log::{OpenError, RecordView, VisitError};
+use holdfast_storage::log::{OpenError, RecordKind, RecordView, VisitError};
 
 use super::discarded::{ShardEpochs, epochs_of};
 use super::folders::{
@@ -45,6 +45,18 @@ impl Log {
     fn is_quarantined(&self) -> bool {
         quarantined_from(&self.path).is_some()
     }
+
+    /// Whether the log has changes that the query asks for. It reads all of them, so it also finds damage.
+    fn has_changes_for(&self, query: &Query<'_>) -> Result<bool> {
+        let mut has_changes = false;
+        read_log(self, query, Pass::default(), &mut |RecordView { header, .. }, _| {
+            has_changes |= header.kind == RecordKind::Mutations
+                && query.times.contains(&header.wall_clock_ms)
+                && query.key.is_none_or(|key| SlotId::from_key(key) == header.slot);
+            Ok(())
+        })?;
+        Ok(has_changes)
+    }
 }
 
 /// The end of a log, which the shard has discarded.
@@ -62,13 +74,27 @@ pub(super) struct Directories {
 }
 
 impl Directories {
-    /// The logs of each shard, those that begin earlier first. Logs of the metadata group are not joined,
+    /// The logs of each shard that the query needs, those that begin earlier first. Logs of the metadata group are not joined,
     /// because their LSNs differ from node to node.
-    fn by_shard(&self) -> Result<Vec<Vec<Log>>> {
+    fn by_shard(&self, query: &Query<'_>, notes: &mut Vec<String>) -> Result<Vec<Vec<Log>>> {
         let mut shards = BTreeMap::<_, Vec<Log>>::new();
         for LogFolder { segments, .. } in &self.logs {
             if let Some(log) = Log::open(segments)? {
                 shards.entry((log.shard, is_metadata(segments).then_some(segments))).or_default().push(log);
+            }
+        }
+        // A node quarantines its whole log when it receives a full copy, and when it is removed. That log may
+        // be the only one that reaches back far enough, or the only one of a removed shard.
+        let named = Vec::from_iter(shards.values().flatten().cloned());
+        for own in named.iter().filter(|log| !log.is_quarantined() && !is_metadata(&log.path)) {
+            for path in quarantines_of(&own.path)?.iter().filter(|path| truncation_lsn(path).is_none()) {
+                let Some(Some(log)) = tolerate_damage(Log::open(path), path, notes)? else { continue };
+                let covers = |it: &Log| it.shard == log.shard && it.first_lsn <= log.first_lsn;
+                if !named.iter().any(covers)
+                    && tolerate_damage(log.has_changes_for(query), path, notes)? == Some(true)
+                {
+                    shards.entry((log.shard, None)).or_default().push(log);
+                }
             }
         }
         shards.values_mut().for_each(|logs| logs.sort_by_key(|log| log.first_lsn));
@@ -76,14 +102,14 @@ impl Directories {
     }
 
     pub fn has_several_shards(&self) -> Result<bool> {
-        let shards = self.by_shard()?;
+        let shards = self.by_shard(&Query { shows_bar: false, ..Query::ALL }, &mut Vec::new())?;
         Ok(shards.iter().any(|logs| logs[0].shard != shards[0][0].shard))
     }
 
     /// Visits the records. Returns a note for each known gap.
     pub fn read(&self, query: &Query<'_>, visit: Visit<'_>) -> Result<Vec<String>> {
         let mut notes = Vec::new();
-        for logs in self.by_shard()? {
+        for logs in self.by_shard(query, &mut notes)? {
             let (epochs, tails) = find_tails(&logs, &mut notes)?;
             let mut joined = JoinedLog {
                 query,
@@ -102,6 +128,8 @@ impl Directories {
             }
             joined.read_tails(None)?;
         }
+        let mut seen = BTreeSet::new();
+        notes.retain(|note| seen.insert(note.clone()));
         Ok(notes)
     }
 }
@@ -130,7 +158,10 @@ fn find_tails(named: &[Log], notes: &mut Vec<String>) -> Result<(ShardEpochs, Ve
         return Ok(Default::default());
     }
     let histories = Vec::from_iter(logs.iter().map(|log| epochs_of(&log.path)));
-    let of_members = logs.iter().zip(&histories).filter(|(log, _)| !log.is_quarantined());
+    // Of a removed shard, only the logs that its members have quarantined whole are left.
+    let is_removed = logs.iter().all(Log::is_quarantined);
+    let decides = |log: &Log| !log.is_quarantined() || is_removed && log.cut.is_none();
+    let of_members = logs.iter().zip(&histories).filter(|(log, _)| decides(log));
     let epochs = ShardEpochs::of(of_members.map(|(_, history)| history.clone()).collect());
     let mut tails = Vec::new();
     for (index, (log, history)) in logs.into_iter().zip(&histories).enumerate() {
@@ -232,6 +263,12 @@ impl JoinedLog<'_> {
         match (read_to, first_ms) {
             (None, Some(at_ms)) if first_lsn > query.from && query.begins_before(at_ms) => {
                 self.notes.push(format!("the log of the shard {shard} begins at {}", utc(at_ms)));
+            }
+            (None, None) if first_lsn > query.from && end == first_lsn && query.times.start > 0 => {
+                self.notes.push(format!(
+                    "the log of the shard {shard} begins at LSN {first_lsn}, and has no record yet. Earlier changes \
+                     are in another member's log, or in the archive"
+                ));
             }
             (Some(read_to), Some(at_ms)) if first_lsn > read_to && at_ms > query.times.start => {
                 self.notes.push(format!(

@@ -63,6 +63,7 @@ pub(super) fn epochs_of(directory: &Path) -> EpochHistory {
     let Ok(mut found) = reader::open_segments(directory) else { return Vec::new() };
     let first_lsn = found.segments.first().map(|first| first.header.first_lsn).unwrap_or_default();
     found.segments.drain(..found.segments.len().saturating_sub(1));
+    let newest_lsn = found.segments.first().map(|newest| newest.header.first_lsn).unwrap_or_default();
     let mut history = found.segments.first().map(|newest| newest.header.history.clone()).unwrap_or_default();
     let mut note = |record: &RecordView<'_>| -> Result<(), VisitError> {
         if history.last().is_none_or(|(newest, _)| *newest < record.header.epoch) {
@@ -70,7 +71,10 @@ pub(super) fn epochs_of(directory: &Path) -> EpochHistory {
         }
         Ok(())
     };
-    let _ = read_all(found, Lsn::ZERO, &mut note);
+    if read_all(found, Lsn::ZERO, &mut note).is_err() {
+        // The caller may skip the damage, and must then know the epochs that begin after it.
+        let _ = reader::read_past_damage(directory, newest_lsn, &mut note, &mut |_| {});
+    }
     // Epoch zero is not started by a record, so no segment header lists it. Add it if the log begins before
     // the first listed epoch.
     if history.first().is_some_and(|&(epoch, start)| epoch > Epoch::ZERO && start > first_lsn) {

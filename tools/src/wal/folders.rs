@@ -7,8 +7,9 @@ use anyhow::{Context as _, Result, ensure};
 use holdfast_ids::{ClusterId, Lsn};
 use holdfast_storage::log::QUARANTINE;
 
-/// Logs are searched this many levels below a named folder, for example in `incident/machine/7000`.
-const DEPTH_MAX: usize = 3;
+/// Logs are searched this many levels below a named folder, for example in an unpacked copy of a machine's
+/// files. The limit also ends a loop of symbolic links.
+const DEPTH_MAX: usize = 12;
 
 /// A log that was found.
 pub(super) struct LogFolder {
@@ -62,11 +63,14 @@ fn collect_logs(folder: &Path, depth: usize, logs: &mut Vec<LogFolder>) -> Resul
         "{} belongs to a node, but holds no log: the node's wal/ contains no file that ends in .wal",
         folder.display()
     );
-    if depth > 0 {
-        // Only root can read `lost+found`, which exists at the top of many disks.
-        for inner in entries(folder)?.iter().filter(|inner| !inner.ends_with("lost+found")) {
-            collect_logs(inner, depth - 1, logs)?;
-        }
+    // Only root can read `lost+found`, which exists at the top of many disks.
+    for inner in entries(folder)?.iter().filter(|inner| inner.is_dir() && !inner.ends_with("lost+found")) {
+        ensure!(
+            depth > 0,
+            "{} is more than {DEPTH_MAX} folders deep, and may hold a log: name the nodes' directories",
+            inner.display()
+        );
+        collect_logs(inner, depth - 1, logs)?;
     }
     Ok(())
 }

@@ -28,6 +28,8 @@ mod ls;
 mod stat;
 /// `verify`: checks every CRC, LSN and slot sequence.
 mod verify;
+/// The order of the lines of `history`.
+mod history_lines;
 /// `history`: the changes of one key.
 mod history;
 /// The output of `diff` for commands that remove a lot of data at once, such as FLUSHALL.

@@ -288,9 +288,9 @@ fn a_key_is_followed_to_another_shard_with_the_failovers_of_its_owners() {
         "from shard aaaaaaaa was cancelled",
         "to shard bbbbbbbb was cancelled",
         "began to move",
+        r#"Restore "foo" string "paid"  copied from shard aaaaaaaa"#,
         r#""packed"  by"#,
         "began to arrive",
-        r#"Restore "foo" string "paid"  copied from shard aaaaaaaa"#,
         "slot 12182 moved to shard bbbbbbbb",
         "slot 12182 arrived from shard aaaaaaaa",
         "shard bbbbbbbb epoch 3",
@@ -380,6 +380,32 @@ fn every_subcommand_accepts_several_directories_and_a_folder_of_them() {
 
     std::fs::create_dir_all(folder.path().join("emptied/images")).unwrap();
     assert!(run_line(&["ls", dir]).0.unwrap_err().to_string().contains("emptied belongs to a node"));
+}
+
+#[test]
+fn a_discarded_write_stays_marked_when_the_successors_log_is_damaged_before_its_epoch() {
+    let folder = tempfile::tempdir().unwrap();
+    let [dead, successor] = &failover(folder.path(), 1);
+    damage(Path::new(successor), Lsn::ZERO);
+    let text = output(&["history", "foo", dead, successor, SINCE, "--past-damage"]);
+    assert_eq!(text.matches("DISCARDED SetString").count(), 5, "{text}");
+}
+
+#[test]
+fn the_logs_of_a_removed_shard_are_found_in_the_quarantines_of_its_members_in_deep_folders() {
+    let (folder, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    for (log, place) in failover(old.path(), 1).iter().zip(["one", "two/var/lib/holdfast/7001"]) {
+        let wal = folder.path().join(place).join("wal");
+        open_log_of(&wal, ShardId([7; 20])).sync().unwrap();
+        let quarantine = wal.join(holdfast_storage::log::QUARANTINE);
+        std::fs::create_dir_all(&quarantine).unwrap();
+        std::fs::rename(log, quarantine.join("replaced-00000000000000000000")).unwrap();
+    }
+    let dir = folder.path().to_str().unwrap();
+    for verb in [&["history", "foo", SINCE][..], &["dump", "--key", r#""f\x6fo""#]] {
+        let text = output(&[verb, &[dir]].concat());
+        assert!(values(&text) == [1, 5, 1] && text.matches("DISCARDED SetString").count() == 5, "{text}");
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::io::Write;
 
 use anyhow::Result;
 use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_server::platform::time::{self, utc};
 use holdfast_storage::log::{MORE_FOLLOWS, RecordKind};
@@ -20,7 +21,7 @@ use super::folders::truncation_lsn;
 use super::query::{Query, touches};
 use super::sources::Logs;
 use super::story::{Before, Entry, EpochsOfSlot, Fate, SlotMove, Step, other_shard};
-use crate::archives::short;
+use crate::archives::{key_of, short};
 use crate::print::quoted;
 
 /// Which records are printed, and how.
@@ -29,9 +30,11 @@ pub(super) struct Filter {
     /// Only records of this slot
     #[arg(long)]
     slot: Option<u16>,
-    /// Only records that touch this key
-    #[arg(long = "key", id = "KEY")]
-    key: Option<String>,
+    /// Only records that touch this key. In double quotes, the key may contain the escapes that holdfast
+    /// prints
+    // With its full path, clap takes `Vec` for one value and not for a list of values.
+    #[arg(long = "key", id = "KEY", value_parser = OsStringValueParser::new().map(|word| key_of(&word)))]
+    key: Option<std::vec::Vec<u8>>,
     /// Start at this LSN. By default, a quarantined log is printed from the LSN at which it was truncated
     #[arg(long)]
     from: Option<u64>,
@@ -71,7 +74,7 @@ pub(super) fn dump(logs: &Logs, filter: &Filter, out: &mut dyn Write) -> Result<
     // The records before the tail of a quarantined log are read but not printed, because they name writers.
     let query = Query { from: from.unwrap_or_default(), times, key: None, shows_bar: false };
     let lsns = from.or(truncated).unwrap_or_default()..Lsn(filter.to.unwrap_or(u64::MAX));
-    let slot_of_key = filter.key.as_ref().map(|key| SlotId::from_key(key.as_bytes()));
+    let slot_of_key = filter.key.as_ref().map(|key| SlotId::from_key(key));
     let mut epochs = filter.slot.and_then(SlotId::new).or(slot_of_key).map(EpochsOfSlot::new);
     let notes = logs.read(&query, &mut |entry| {
         let is_shown = query.is_in_time(entry) && lsns.contains(&entry.record.lsn);
@@ -103,7 +106,7 @@ impl Filter {
                 || !entry.moves.is_empty() && slot_of_key == Some(slot)
         };
         self.slot.is_none_or(|wanted| wanted == slot.number() && entry.new_epoch.is_none())
-            && self.key.as_ref().is_none_or(|key| has_key(key.as_bytes()))
+            && self.key.as_ref().is_none_or(|key| has_key(key))
     }
 }
 
@@ -114,7 +117,7 @@ fn convert<T>(entry: &Entry<'_>, filter: &Filter, convert: impl Fn(&Mutation<'_>
     // copied holds many unrelated keys, which would bury the key of `--key`.
     let only_key = filter.key.as_ref().filter(|_| entry.is_copy());
     for &(database, ref mutation) in &entry.changes.mutations {
-        if only_key.is_some_and(|key| !touches(mutation, entry.record.header.slot, key.as_bytes())) {
+        if only_key.is_some_and(|key| !touches(mutation, entry.record.header.slot, key)) {
             continue;
         }
         if std::mem::replace(&mut selected, database) != database {
