@@ -137,6 +137,8 @@ pub struct Echoes {
     fast_rate_tests: u32,
     /// When the latest rate test ended.
     rate_tested_ms: u64,
+    /// When the latest rate test ended, if it was not fast.
+    slow_rate_test_ms: Option<u64>,
     /// How many ordinary echoes must still pass before the next rate test.
     echoes_before_rate_test: u32,
     /// The running echo is a rate test.
@@ -210,14 +212,27 @@ impl Echoes {
     /// because the link of the third machine may be the slow one.
     pub fn mark_as_rate_test(&mut self) {
         self.is_rate_test = true;
+        // A whole series goes to one voter, because each destination may have a token bucket of its own.
+        self.sent -= 1;
         if self.fast_rate_tests >= FAST_RATE_TESTS_MIN {
             self.fast_rate_tests = 0;
         }
     }
 
     /// Whether the rate to the third machine is unknown, and may be tested now.
-    pub fn may_test_rate(&self, now_ms: u64) -> bool {
-        self.echoes_before_rate_test == 0 && self.may_be_long() && !self.is_rate_high(now_ms)
+    ///
+    /// After a slow test, the echoes to the replica must first fail several times beside ordinary echoes.
+    /// Otherwise every dropout of this node's own link might meet a rate test, and count only against the
+    /// replica.
+    pub fn may_test_rate(&self, replica_echoes: &Self, now_ms: u64) -> bool {
+        let is_accused_again = self.slow_rate_test_ms.is_none_or(|slow_ms| {
+            replica_echoes.failures_ms.iter().filter(|failed_ms| **failed_ms > slow_ms).count()
+                >= FAILURES_MIN
+        });
+        is_accused_again
+            && self.echoes_before_rate_test == 0
+            && self.may_be_long()
+            && !self.is_rate_high(now_ms)
     }
 
     /// Whether the next echo may be long. A slow one is followed by a short echo, which shows whether this
@@ -239,10 +254,16 @@ impl Echoes {
         if self.is_rate_test {
             self.fast_rate_tests = if has_passed { self.fast_rate_tests + 1 } else { 0 };
             self.rate_tested_ms = now_ms;
+            self.slow_rate_test_ms = (!has_passed).then_some(now_ms);
             if !has_passed || self.fast_rate_tests == FAST_RATE_TESTS_MIN {
                 self.echoes_before_rate_test = ECHOES_BETWEEN_RATE_TESTS;
+                self.sent += 1;
             }
         } else if has_passed {
+            // An interrupted series proves nothing, because a token bucket refills during the break.
+            if self.fast_rate_tests < FAST_RATE_TESTS_MIN {
+                self.fast_rate_tests = 0;
+            }
             self.echoes_before_rate_test = self.echoes_before_rate_test.saturating_sub(1);
         }
         self.was_long_echo_slow = !has_passed && (self.is_rate_test || is_answered && self.fetches > 1);
@@ -494,8 +515,10 @@ mod tests {
             let mut echoes = Echoes::default();
             let mut now_ms = 100_000;
             test_rate(&mut echoes, &mut now_ms, 1, series);
+            let mut replica_echoes = Echoes::default();
+            send(&mut replica_echoes, &mut now_ms.clone(), &[None; FAILURES_MIN]);
             let mut ordinary = 0;
-            while !echoes.may_test_rate(now_ms) {
+            while !echoes.may_test_rate(&replica_echoes, now_ms) {
                 send(&mut echoes, &mut now_ms, &[Some(5)]);
                 ordinary += 1;
             }
@@ -504,11 +527,37 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_test_that_has_waited_out_a_dropout_does_not_vouch_for_the_link() {
+    fn after_a_slow_rate_test_the_replica_must_fail_again_beside_ordinary_echoes() {
+        let [mut echoes, mut replica_echoes] = [Echoes::default(), Echoes::default()];
+        let mut now_ms = 100_000;
+        send(&mut replica_echoes, &mut now_ms, &[None; FAILURES_MIN]);
+        send(&mut echoes, &mut now_ms, &[Some(5)]);
+        test_rate(&mut echoes, &mut now_ms, 1, &[1000]);
+        assert!(!echoes.have_passed(now_ms, 2), "the test may have waited out a dropout");
+        send(&mut echoes, &mut now_ms, &[Some(5); 10]);
+        assert!(!echoes.may_test_rate(&replica_echoes, now_ms));
+        send(&mut replica_echoes, &mut now_ms, &[None; FAILURES_MIN]);
+        assert!(echoes.may_test_rate(&replica_echoes, now_ms));
+    }
+
+    #[test]
+    fn a_series_of_rate_tests_goes_to_one_voter_without_a_break() {
         let mut echoes = Echoes::default();
         let mut now_ms = 100_000;
-        test_rate(&mut echoes, &mut now_ms, 1, &[1000; 3]);
-        assert!(!echoes.have_passed(now_ms, 1));
+        for _ in 0..FAST_RATE_TESTS_MIN {
+            send(&mut echoes, &mut now_ms, &[Some(5)]);
+            test_rate(&mut echoes, &mut now_ms, 1, &[10; 2]);
+            assert!(!echoes.is_rate_high(now_ms));
+        }
+        send(&mut echoes, &mut now_ms, &[Some(5)]);
+        let voters = [3, 4, 5].map(node_id);
+        let asked = [(); 5].map(|()| {
+            let echo = echoes.begin(now_ms, &voters, EchoPurpose::OwnLink, RATE_TEST_FETCHES, |_| 1);
+            echoes.mark_as_rate_test();
+            echoes.end(now_ms, EchoOutcome::Answered);
+            echo.unwrap().to
+        });
+        assert!(asked[..4] == [asked[0]; 4] && asked[4] != asked[0], "{asked:?}");
     }
 
     #[test]

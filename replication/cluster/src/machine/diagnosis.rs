@@ -196,7 +196,7 @@ impl Cluster {
         let is_rate_test = replica_echoes.do_fail(now_ms)
             && self.only_replica().is_some()
             && echoes.have_passed_unlike(replica_echoes, now_ms, 1)
-            && echoes.may_test_rate(now_ms);
+            && echoes.may_test_rate(replica_echoes, now_ms);
         let fetches = if is_rate_test { RATE_TEST_FETCHES } else { self.fetches_of_next_echo(now_ms) };
         let table = &self.table;
         let usual_ms = |voter| table.get(voter).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
