@@ -165,7 +165,8 @@ fn show(arguments: &StatusArguments) -> Result<ExitCode> {
     let mut cluster = ClusterState::default();
     wait_until(SETTLING_MAX, SETTLING_MAX / 15, || {
         cluster = ask(host, *port, login)?;
-        Ok(!is_settling(&cluster))
+        // In a healthy cluster, the epoch may have risen between the answers of two nodes.
+        Ok(!(is_settling(&cluster) || cluster.is_well && cluster.is_view_outdated))
     })?;
     if arguments.json {
         print_line(serde_json::to_string(&cluster)?);

@@ -8,7 +8,7 @@ use super::report::{Node, Problem};
 /// The settings that are compared between nodes. A failover to a replica with another value of one of them
 /// can lose data, refuse requests, or admit unauthorized clients. `write-ack`, the databases and the archive
 /// have checks of their own.
-pub const COMPARED: [&str; 20] = [
+pub const COMPARED: [&str; 21] = [
     "at-least-once-keys",
     "at-least-once-confirm-time",
     "maxmemory",
@@ -16,6 +16,7 @@ pub const COMPARED: [&str; 20] = [
     "appendfsync",
     "min-replicas-to-write",
     "unclean-failover",
+    "cluster-preferred-zone",
     "notify-keyspace-events",
     "timeout",
     "maxclients",

@@ -31,10 +31,20 @@ pub fn shards(nodes: &[Node]) -> Vec<Shard> {
         .collect()
 }
 
-/// How many arbitrary machines may fail at once while each shard still has a copy and a majority of the
-/// voters is left.
+/// The `min-replicas-to-write` of a node, if it has reported its settings.
+pub(super) fn replicas_required_by(node: &Node) -> Option<usize> {
+    node.stats.as_ref()?.safety.settings.get("min-replicas-to-write")?.parse().ok()
+}
+
+/// How many arbitrary machines may fail at once while each shard still has the copies that it needs to accept
+/// writes, and a majority of the voters is left.
 pub fn machines_that_may_fail(nodes: &[Node], shards: &[Shard]) -> usize {
     let by_copies = shards.iter().map(|shard| shard.leading_machines.saturating_sub(1)).min().unwrap_or(0);
+    let by_minimum = |shard: &Shard| {
+        let required = replicas_required_by(nodes.iter().find(|node| node.slots == shard.slots)?)?;
+        Some(shard.machines.len().saturating_sub(required + 1))
+    };
+    let by_copies = shards.iter().filter_map(by_minimum).fold(by_copies, usize::min);
     let voters = nodes.iter().filter(|node| node.votes).count();
     let mut living: BTreeMap<&str, usize> = BTreeMap::new();
     for node in
@@ -92,6 +102,7 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
         .chain(placement::alone(nodes))
         .chain(placement::indispensable(nodes))
         .chain(placement::in_one_zone(nodes))
+        .chain(zones::unknown_preference(nodes))
         .collect()
 }
 

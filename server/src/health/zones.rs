@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_cluster::Registry;
-use holdfast_cluster::registry::placement::is_plain;
+use holdfast_cluster::registry::placement::{AvailabilityZone, is_plain};
 use holdfast_cluster::registry::voters::DOMAINS_MIN;
 use holdfast_ids::{FormatLevel, NodeId};
 use holdfast_protocol::node_line::{Fields, parse_parts};
@@ -142,12 +142,27 @@ fn why_needed(nodes: &[Node], zone: &str, zone_count: usize) -> Option<String> {
         return Some(format!("no node in another zone could take over from {}", master.address));
     }
     let master = masters.find(|master| {
-        let minimum = master.stats.as_ref().and_then(|it| it.safety.settings.get("min-replicas-to-write"));
         let copies =
             left().filter(|node| node.is_copy && *node.master.as_ref().unwrap_or(&node.id) == master.id);
-        minimum.and_then(|minimum| minimum.parse().ok()) >= Some(copies.count())
+        super::safety::replicas_required_by(master) >= Some(copies.count())
     })?;
     Some(format!("the shard of {} would reject writes, because of min-replicas-to-write", master.address))
+}
+
+/// Reports a `cluster-preferred-zone` in which there is no node. That is usually a typing error.
+pub(super) fn unknown_preference(nodes: &[Node]) -> Option<Problem> {
+    let named =
+        nodes.iter().filter_map(|node| node.stats.as_ref()?.safety.settings.get("cluster-preferred-zone"));
+    let is_unknown = |zone: &AvailabilityZone| nodes.iter().all(|node| node.zone.as_ref() != Some(&zone.0));
+    let zone = named.filter_map(|name| AvailabilityZone::named(name)).find(is_unknown)?;
+    Some(Problem {
+        node: None,
+        what: format!("cluster-preferred-zone has no effect, because no node is in the zone {}", zone.0),
+        remedy: vec![
+            "name one of the nodes' availability zones, or run holdfast config unset cluster-preferred-zone"
+                .to_owned(),
+        ],
+    })
 }
 
 /// Reports each zone and each large machine of which no node answers, and removes its nodes from `dead`.
@@ -252,6 +267,15 @@ mod tests {
     }
 
     #[test]
+    fn a_preferred_zone_without_nodes_is_a_problem() {
+        for (zone, is_well) in [("", true), ("b", true), ("d", false)] {
+            let state =
+                state_with("AABBCCBbccaa", true, &[], [&[], &[("setting_cluster-preferred-zone", zone)]]);
+            assert_eq!(state.is_well, is_well, "{:?}", state.problems);
+        }
+    }
+
+    #[test]
     fn nothing_may_fail_by_an_outdated_view_or_if_writes_would_then_stop() {
         let may_fail = |of_asked: &[(&str, &str)], of_each: &[(&str, &str)]| {
             let state = state_with("AABBCCBbccaa", true, &[], [of_asked, of_each]);
@@ -264,7 +288,7 @@ mod tests {
             may_fail(&[("cluster_down_reason", holdfast_ids::Cause::Minority.name())], &[]),
             (0, false)
         );
-        assert!(!may_fail(&[], &[("setting_min-replicas-to-write", "1")]).1);
+        assert_eq!(may_fail(&[], &[("setting_min-replicas-to-write", "1")]), (0, false));
         let dropped = format!("id={},in_sync=no", NodeId([7; 20]));
         let is_cut_off = ("cluster_down_reason", holdfast_ids::Cause::Minority.name());
         assert_eq!(may_fail(&[], &[("sync_replica0", &dropped), is_cut_off]), (0, false));

@@ -35,6 +35,8 @@ pub struct ClusterState {
     pub machines_that_may_fail: usize,
     /// Whether an availability zone may fail; `None` if no node has an `availability-zone`.
     pub zones: Option<ZoneSafety>,
+    /// The asked node is cut off, or another node knows a newer epoch. Nothing is then said to be able to fail.
+    pub is_view_outdated: bool,
     /// Why the cluster, or a part of it, does not serve; `None` when it does.
     pub down_reason: Option<String>,
     /// A master, or a voter that the majority needs, refuses the password. So the cluster may not serve even
@@ -118,6 +120,7 @@ impl ClusterState {
                 0
             },
             zones: zones::safety(&nodes).map(|zones| if is_view_current { zones } else { zones.outdated() }),
+            is_view_outdated: !is_view_current,
             shards,
             down_reason,
             is_service_unknown: is_service_unknown(&reports, &nodes),
