@@ -286,10 +286,14 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         }
     }
     // The keys of a slot that has moved to a master which was already copied, or is new, were never seen.
-    if is_from_cluster && slot_groups(&Masters::ask(from, from_login)?) != slot_groups(&sources) {
-        problems.push(format!(
+    match is_from_cluster.then(|| Masters::ask(from, from_login)) {
+        Some(Ok(now)) if slot_groups(&now) != slot_groups(&sources) => problems.push(format!(
             "slots of {from} have moved during the copy, so keys may be missing. Run the import again"
-        ));
+        )),
+        Some(Err(error)) => problems.push(format!(
+            "cannot check whether slots have moved during the copy ({error:#}). Run the import again"
+        )),
+        _ => {}
     }
     // Raise them again, because the source may have issued more tokens during the copy.
     if are_tokens_raised {
