@@ -287,10 +287,15 @@ fn remove_empty_predecessors(cluster: &NamedNode, id: &str, out: &mut dyn Write)
     let lines = cluster.connect()?.cluster_nodes()?;
     let Some(new) = lines.iter().find(|line| line.id == id) else { return Ok(()) };
     let is_empty_master = |line: &NodeLine| {
-        line.master.is_none() && line.slots.is_empty() && members_of(&lines, line).count() == 1
+        // A drained master has had data, and an archive or a standby may still need its log.
+        let has_had_role = line.has("drained") || line.has("witness");
+        !has_had_role
+            && line.master.is_none()
+            && line.slots.is_empty()
+            && members_of(&lines, line).count() == 1
     };
     for old in lines.iter().filter(|line| line.id != id && line.address() == new.address()) {
-        if is_empty_master(old) {
+        if is_empty_master(old) && old.hostname == new.hostname {
             remove_member(cluster, &old.id, &mut std::io::sink())?;
             writeln!(out, "removed {}, an earlier member at this address that held no data", old.id)?;
         }

@@ -45,7 +45,8 @@ pub struct RebalanceArguments {
 /// The `--force` option, which all commands that move slots accept.
 #[derive(Args, Clone, Copy)]
 pub(super) struct CopiesOption {
-    /// Move slots even to a shard that keeps fewer copies of the data, or keeps its copies on fewer machines
+    /// Move slots even to a shard that keeps fewer copies of the data, keeps its copies on fewer machines,
+    /// or would exceed its maxmemory
     #[arg(long)]
     pub(super) force: bool,
 }
@@ -189,7 +190,7 @@ impl Plan {
     }
 
     /// Refuses a plan whose keys would not fit below a target's `maxmemory`, because it would fail halfway. A
-    /// target that evicts keys takes any amount, so it only gets a warning.
+    /// target that may evict any key takes any amount, so it only gets a warning.
     pub(super) fn check_memory(
         &self,
         login: &Login,
@@ -218,7 +219,7 @@ impl Plan {
                 human_bytes(used + gain),
                 human_bytes(limit)
             );
-            let evicts = info.get("maxmemory_policy").is_some_and(|policy| policy != "noeviction");
+            let evicts = info.get("maxmemory_policy").is_some_and(|policy| policy.starts_with("allkeys"));
             ensure!(evicts || copies.force, "{text}. Raise maxmemory, or add a shard first");
             writeln!(out, "warning: {text}{}", if evicts { ", so it will evict keys" } else { "" })?;
         }

@@ -1,11 +1,14 @@
 //! `holdfast cluster remove`: removes a member with CLUSTER FORGET. The nodes reject the command while they
 //! need that member's data or vote. `redis-cli --cluster del-node` does the same, but not for a replica set.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
+use holdfast_cluster::registry::voters::DOMAINS_MIN;
+use holdfast_server::health::report::Node;
 use holdfast_server::health::waits;
 
 use super::balance::CopiesOption;
@@ -13,6 +16,7 @@ use super::drain::drain_shard;
 use super::task::{Setback, Task, check_no_takeover, is_named, master_of, members_of};
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine};
+use crate::status;
 
 /// How long the nodes may take to decide on the removal. If the member is a voter, its vote must first move
 /// to another node, which can take a whole node timeout.
@@ -57,10 +61,12 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     }
     if *shard {
         let addresses = Vec::from_iter(members_of(&lines, master_of(&lines, node)?).map(NodeLine::address));
+        warn_of_lost_domains(&mut task, |member| addresses.contains(&member.address))?;
         task.run(|task| remove_shard(task, node, *copies))?;
         return task.run(|task| remove_replacements(task, &addresses));
     }
     let leaving = find(&lines, node)?;
+    warn_of_lost_domains(&mut task, |member| member.id == leaving.id)?;
     task.leaving.insert(leaving.id.clone());
     task.run(|task| {
         if task.lines()?.iter().any(|line| line.id == leaving.id) {
@@ -69,6 +75,33 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
             Ok(writeln!(task.out, "{node} is no longer a member")?)
         }
     })
+}
+
+/// Warns if the members that stay are on too few machines, or in too few zones, to survive the loss of one.
+fn warn_of_lost_domains(task: &mut Task<'_>, leaves: impl Fn(&Node) -> bool) -> Result<()> {
+    let NamedNode { host, port, login, .. } = &task.cluster;
+    // The warning is only advice, so a failed question must not stop the removal.
+    let Ok(state) = status::ask(host, *port, login) else { return Ok(()) };
+    if let Some(domain) = lost_domain(&state.nodes, leaves) {
+        writeln!(
+            task.out,
+            "warning: the remaining members are in fewer than three {domain}s, so the loss of one {domain} can \
+             then stop all writes. Add a member in a third {domain} with holdfast cluster add"
+        )?;
+    }
+    Ok(())
+}
+
+/// The kind of failure domain of which the running members have enough now, but too few after the removal.
+fn lost_domain(nodes: &[Node], leaves: impl Fn(&Node) -> bool) -> Option<&'static str> {
+    let is_lost = |domain_of: fn(&Node) -> Option<&String>| {
+        let running = || nodes.iter().filter(|node| node.is_alive);
+        let now = BTreeSet::from_iter(running().filter_map(domain_of));
+        let afterwards = BTreeSet::from_iter(running().filter(|node| !leaves(node)).filter_map(domain_of));
+        now.len() >= DOMAINS_MIN && afterwards.len() < DOMAINS_MIN
+    };
+    let machine = is_lost(|node| Some(&node.machine)).then_some("machine");
+    machine.or_else(|| is_lost(|node| node.zone.as_ref()).then_some("zone"))
 }
 
 /// Whether the node at this address looks as it does after its removal. A run that was killed during its last
@@ -221,6 +254,24 @@ fn find<'l>(lines: &'l [NodeLine], node: &str) -> Result<&'l NodeLine> {
                 "several members are at {node}, so the address is ambiguous. Name one of them: {}",
                 Vec::from_iter(all.iter().map(shown)).join(", ")
             )
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_that_empties_the_third_machine_or_zone_gets_a_warning() {
+        let nodes = [("1", "a"), ("2", "b"), ("3", "c"), ("4", "a")].map(|(machine, zone)| Node {
+            machine: machine.into(),
+            zone: Some(zone.into()),
+            is_alive: true,
+            ..Node::default()
+        });
+        for (leaving, lost) in [("4", None), ("3", Some("zone")), ("34", Some("machine"))] {
+            assert_eq!(lost_domain(&nodes, |node| leaving.contains(&node.machine)), lost);
         }
     }
 }
