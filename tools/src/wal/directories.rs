@@ -29,6 +29,8 @@ struct Log {
     first_lsn: Lsn,
     /// If the log is a quarantined tail, the LSN at which its node has truncated its own log.
     cut: Option<Lsn>,
+    /// The log was found in the quarantine of a node that has since left this shard.
+    is_of_former_member: bool,
 }
 
 impl Log {
@@ -39,6 +41,7 @@ impl Log {
             shard: first.header.shard,
             first_lsn: first.header.first_lsn,
             cut: truncation_lsn(path),
+            is_of_former_member: false,
         }))
     }
 
@@ -74,8 +77,8 @@ pub(super) struct Directories {
 }
 
 impl Directories {
-    /// The logs of each shard that the query needs, those that begin earlier first. Logs of the metadata group are not joined,
-    /// because their LSNs differ from node to node.
+    /// The logs of each shard that the query needs, those that begin earlier first. Logs of the metadata
+    /// group are not joined, because their LSNs differ from node to node.
     fn by_shard(&self, query: &Query<'_>, notes: &mut Vec<String>) -> Result<Vec<Vec<Log>>> {
         let mut shards = BTreeMap::<_, Vec<Log>>::new();
         for LogFolder { segments, .. } in &self.logs {
@@ -87,17 +90,27 @@ impl Directories {
         // be the only one that reaches back far enough, or the only one of a removed shard.
         let named = Vec::from_iter(shards.values().flatten().cloned());
         for own in named.iter().filter(|log| !log.is_quarantined() && !is_metadata(&log.path)) {
-            for path in quarantines_of(&own.path)?.iter().filter(|path| truncation_lsn(path).is_none()) {
-                let Some(Some(log)) = tolerate_damage(Log::open(path), path, notes)? else { continue };
+            for path in &quarantines_of(&own.path)? {
+                let Some(Some(mut log)) = tolerate_damage(Log::open(path), path, notes)? else { continue };
+                log.is_of_former_member = log.shard != own.shard;
+                // The tails of the node's present shard are found later, by `find_tails`.
                 let covers = |it: &Log| it.shard == log.shard && it.first_lsn <= log.first_lsn;
-                if !named.iter().any(covers)
-                    && tolerate_damage(log.has_changes_for(query), path, notes)? == Some(true)
-                {
+                if !log.is_of_former_member && (log.cut.is_some() || named.iter().any(covers)) {
+                    continue;
+                }
+                // Even without such changes, the log may show that another log's changes were discarded.
+                let may_know_epochs = log.is_of_former_member && shards.contains_key(&(log.shard, None));
+                let has_changes = tolerate_damage(log.has_changes_for(query), path, notes)?;
+                if has_changes.map_or(self.past_damage, |has_changes| has_changes || may_know_epochs) {
                     shards.entry((log.shard, None)).or_default().push(log);
                 }
             }
         }
-        shards.values_mut().for_each(|logs| logs.sort_by_key(|log| log.first_lsn));
+        // What one log has skipped is not taken from a later one, so an undamaged log must come first.
+        let is_damaged = |log: &Log| self.past_damage && log.has_changes_for(query).is_err();
+        for logs in shards.values_mut().filter(|logs| logs.len() > 1) {
+            logs.sort_by_cached_key(|log| (log.first_lsn, is_damaged(log)));
+        }
         Ok(shards.into_values().collect())
     }
 
@@ -160,7 +173,8 @@ fn find_tails(named: &[Log], notes: &mut Vec<String>) -> Result<(ShardEpochs, Ve
     let histories = Vec::from_iter(logs.iter().map(|log| epochs_of(&log.path)));
     // Of a removed shard, only the logs that its members have quarantined whole are left.
     let is_removed = logs.iter().all(Log::is_quarantined);
-    let decides = |log: &Log| !log.is_quarantined() || is_removed && log.cut.is_none();
+    let decides =
+        |log: &Log| !log.is_quarantined() || (is_removed || log.is_of_former_member) && log.cut.is_none();
     let of_members = logs.iter().zip(&histories).filter(|(log, _)| decides(log));
     let epochs = ShardEpochs::of(of_members.map(|(_, history)| history.clone()).collect());
     let mut tails = Vec::new();
@@ -274,6 +288,11 @@ impl JoinedLog<'_> {
                 self.notes.push(format!(
                     "the logs of the shard {shard} have a gap from LSN {read_to} to {first_lsn}, which ends at {}",
                     utc(at_ms)
+                ));
+            }
+            (Some(read_to), None) if first_lsn > read_to && end == first_lsn => {
+                self.notes.push(format!(
+                    "the logs of the shard {shard} lack the newest changes, from LSN {read_to} to {first_lsn}"
                 ));
             }
             _ => {}

@@ -63,8 +63,15 @@ fn collect_logs(folder: &Path, depth: usize, logs: &mut Vec<LogFolder>) -> Resul
         "{} belongs to a node, but holds no log: the node's wal/ contains no file that ends in .wal",
         folder.display()
     );
+    let entries = entries(folder)?;
+    if let Some(link) = entries.iter().find(|inner| inner.is_symlink() && !inner.exists()) {
+        anyhow::bail!(
+            "{} is a broken link, and may stand for a node: name the nodes' directories",
+            link.display()
+        );
+    }
     // Only root can read `lost+found`, which exists at the top of many disks.
-    for inner in entries(folder)?.iter().filter(|inner| inner.is_dir() && !inner.ends_with("lost+found")) {
+    for inner in entries.iter().filter(|inner| inner.is_dir() && !inner.ends_with("lost+found")) {
         ensure!(
             depth > 0,
             "{} is more than {DEPTH_MAX} folders deep, and may hold a log: name the nodes' directories",

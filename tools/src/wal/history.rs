@@ -84,7 +84,7 @@ pub(super) fn history(arguments: &HistoryArguments, out: &mut dyn Write) -> Resu
         if entry.record.header.slot != slot {
             return Ok(());
         }
-        moves.follow(entry);
+        moves.follow(entry, is_in_time);
         partitioned = query.changes_of_key(entry).find_map(|(_, it)| directory_in(it)).or(partitioned);
         if !is_in_time {
             return Ok(());
@@ -98,7 +98,7 @@ pub(super) fn history(arguments: &HistoryArguments, out: &mut dyn Write) -> Resu
                 continue;
             }
             let line = clock.line(entry, &change_text(entry, *database, mutation, arguments.full));
-            moves.take(entry, mutation, line).into_iter().for_each(|line| lines.add(line));
+            moves.take(entry, *database, mutation, line).into_iter().for_each(|line| lines.add(line));
             discarded += u64::from(entry.fate == Fate::Discarded);
         }
         Ok(())

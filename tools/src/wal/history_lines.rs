@@ -2,9 +2,9 @@
 //! value that the source had some time ago, and then repeats the writes that clients have made since. In the
 //! order of their times, these lines would make the key seem to go back to earlier values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_ids::ShardId;
+use holdfast_ids::{DatabaseId, ShardId};
 use holdfast_storage::mutation::Mutation;
 
 use super::story::{Entry, Fate, Step};
@@ -67,6 +67,7 @@ struct Departure {
     began_ms: u64,
     /// When the slot has left, or the move was cancelled.
     ended_ms: Option<u64>,
+    /// The slot has left within the time that is shown, so all repeated changes were counted.
     has_left: bool,
     /// The positions of the changes that clients have made to the key meanwhile.
     changes: Vec<Order>,
@@ -78,6 +79,8 @@ struct Arrival {
     began_ms: u64,
     /// The key's copied value, which may have several parts.
     value: Lines,
+    /// The databases in which the key's value has been copied. A further `Restore` there is a client's.
+    copied: BTreeSet<DatabaseId>,
     /// The clients' changes that the target has repeated.
     repeated: Lines,
 }
@@ -95,7 +98,7 @@ impl Moves {
     }
 
     /// Notes the steps of moves in a record of the key's slot.
-    pub fn follow(&mut self, entry: &Entry<'_>) {
+    pub fn follow(&mut self, entry: &Entry<'_>, is_in_time: bool) {
         let own = entry.timeline.shard;
         let at_ms = entry.record.header.wall_clock_ms;
         for slot_move in entry.moves.iter().filter(|_| entry.fate == Fate::Kept) {
@@ -110,13 +113,14 @@ impl Moves {
                 Step::Left | Step::Stays => {
                     if let Some(departure) = self.open_departure(own) {
                         departure.ended_ms = Some(at_ms);
-                        departure.has_left = slot_move.step == Step::Left;
+                        departure.has_left = slot_move.step == Step::Left && is_in_time;
                     }
                 }
                 Step::BeginsToArrive => self.arrivals.entry(own).or_default().push(Arrival {
                     source: slot_move.other,
                     began_ms: at_ms,
                     value: Lines::new(self.limit),
+                    copied: BTreeSet::new(),
                     repeated: Lines::new(self.limit),
                 }),
                 Step::Arrived | Step::DoesNotArrive => {}
@@ -129,7 +133,13 @@ impl Moves {
     }
 
     /// Takes the line of a change of the key. Returns the line, unless its place is known only at the end.
-    pub fn take(&mut self, entry: &Entry<'_>, mutation: &Mutation<'_>, line: Line) -> Option<Line> {
+    pub fn take(
+        &mut self,
+        entry: &Entry<'_>,
+        database: DatabaseId,
+        mutation: &Mutation<'_>,
+        line: Line,
+    ) -> Option<Line> {
         let own = entry.timeline.shard;
         if entry.fate == Fate::Discarded {
             return Some(line);
@@ -140,7 +150,10 @@ impl Moves {
         }
         let arrival = self.arrivals.get_mut(&own).and_then(|all| all.last_mut());
         let Some(arrival) = arrival.filter(|_| entry.arrives_from.is_some()) else { return Some(line) };
-        let is_value = matches!(mutation, Mutation::Restore { .. } | Mutation::RestoreMore { .. });
+        let is_value = match mutation {
+            Mutation::Restore { .. } => arrival.copied.insert(database),
+            other => matches!(other, Mutation::RestoreMore { .. }),
+        };
         let lines =
             if is_value && arrival.repeated.count == 0 { &mut arrival.value } else { &mut arrival.repeated };
         lines.add(line);
@@ -152,7 +165,7 @@ impl Moves {
     pub fn finish(self, lines: &mut Lines) -> u64 {
         let mut left_out = 0;
         for (target, arrivals) in self.arrivals {
-            for Arrival { source, began_ms, value, repeated } in arrivals {
+            for Arrival { source, began_ms, value, repeated, .. } in arrivals {
                 let candidates = source.and_then(|source| self.departures.get(&source)).into_iter().flatten();
                 let departure = candidates
                     .filter(|it| it.target == Some(target) && it.was_under_way_at(began_ms))

@@ -395,16 +395,81 @@ fn a_discarded_write_stays_marked_when_the_successors_log_is_damaged_before_its_
 fn the_logs_of_a_removed_shard_are_found_in_the_quarantines_of_its_members_in_deep_folders() {
     let (folder, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     for (log, place) in failover(old.path(), 1).iter().zip(["one", "two/var/lib/holdfast/7001"]) {
-        let wal = folder.path().join(place).join("wal");
-        open_log_of(&wal, ShardId([7; 20])).sync().unwrap();
-        let quarantine = wal.join(holdfast_storage::log::QUARANTINE);
-        std::fs::create_dir_all(&quarantine).unwrap();
-        std::fs::rename(log, quarantine.join("replaced-00000000000000000000")).unwrap();
+        leave_shard(Path::new(log), &folder.path().join(place), "replaced-00000000000000000000");
     }
     let dir = folder.path().to_str().unwrap();
     for verb in [&["history", "foo", SINCE][..], &["dump", "--key", r#""f\x6fo""#]] {
         let text = output(&[verb, &[dir]].concat());
         assert!(values(&text) == [1, 5, 1] && text.matches("DISCARDED SetString").count() == 5, "{text}");
+    }
+}
+
+/// Makes `log` the quarantined log of a node in `folder` that now belongs to another shard.
+fn leave_shard(log: &Path, folder: &Path, name: &str) {
+    let quarantine = folder.join("wal").join(holdfast_storage::log::QUARANTINE);
+    open_log_of(&folder.join("wal"), ShardId([7; 20])).sync().unwrap();
+    std::fs::create_dir_all(&quarantine).unwrap();
+    std::fs::rename(log, quarantine.join(name)).unwrap();
+}
+
+#[test]
+fn discarded_writes_stay_marked_after_their_shard_is_removed() {
+    for has_rejoined in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let [dead, successor] = &failover(folder.path(), 1);
+        leave_shard(Path::new(successor), &folder.path().join("second"), "replaced-00000000000000000000");
+        if has_rejoined {
+            // The tail begins after the first record, which both logs have.
+            let other = tempfile::tempdir().unwrap();
+            let first_record = open_log(other.path());
+            append_set(&first_record, 0, "paid");
+            let tail = open_log(Path::new(dead)).truncate_keeping_tail(first_record.end().lsn).unwrap();
+            leave_shard(&tail, &folder.path().join("first"), tail.file_name().unwrap().to_str().unwrap());
+            std::fs::remove_dir_all(dead).unwrap();
+        }
+        let text = output(&["history", "foo", folder.path().to_str().unwrap(), SINCE]);
+        assert!(values(&text) == [1, 5, 1] && text.matches("DISCARDED SetString").count() == 5, "{text}");
+    }
+}
+
+#[test]
+fn a_record_that_is_damaged_in_one_log_is_read_from_another() {
+    let [damaged, whole] = [sample(), sample()];
+    damage(damaged.path(), Lsn::ZERO);
+    let [damaged, whole] = [&damaged, &whole].map(|log| log.path().to_str().unwrap());
+    let text = output(&["history", "foo", damaged, whole, SINCE, "--past-damage", "--limit=200"]);
+    assert_eq!(text.matches("SetString").count(), 200, "{text}");
+}
+
+#[test]
+fn a_broken_link_beside_a_log_is_not_passed_over() {
+    let folder = tempfile::tempdir().unwrap();
+    failover(folder.path(), 1);
+    std::os::unix::fs::symlink("/not/mounted", folder.path().join("third")).unwrap();
+    let error = run_line(&["verify", folder.path().to_str().unwrap()]).0.unwrap_err();
+    assert!(error.to_string().contains("third is a broken link"), "{error}");
+}
+
+#[test]
+fn a_history_never_goes_back_to_an_older_value_during_a_move() {
+    let folder = tempfile::tempdir().unwrap();
+    let ids = [0xaa, 0xbb].map(|byte| ShardId([byte; 20]));
+    let [source, target] = ids.map(|id| open_log_of(&folder.path().join(id.to_string()), id));
+    let restore = |value: &'static [u8]| Mutation::Restore {
+        key: b"foo"[..].into(),
+        value: value.into(),
+        expiry: Expiry::Clear,
+    };
+    append(&source, "foo", 1, MIGRATION, &[SYSTEM, set(MOVING, &format!("out {}", ids[1]))]);
+    append(&target, "foo", 1, MIGRATION, &[SYSTEM, set(MOVING, &format!("in {}", ids[0]))]);
+    append(&source, "foo", 2, NODE, &[restore(b"\x01\x00second")]);
+    append(&target, "foo", 3, MIGRATION, &[Mutation::FlushSlot, restore(b"\x01\x00first")]);
+    append(&target, "foo", 5, MIGRATION, &[restore(b"\x01\x00second")]);
+    append(&source, "foo", 6, MOVED_AWAY, &[Mutation::FlushSlot, SYSTEM, delete(MOVING)]);
+    for until in ["--until=2023-11-14T22:13:24Z", "--until=2023-11-15"] {
+        let text = output(&["history", "foo", folder.path().to_str().unwrap(), SINCE, until]);
+        let (_, after_copy) = text.split_once(r#""first""#).unwrap();
+        assert!(after_copy.contains("second") && text.matches("second").count() == 1, "{text}");
     }
 }
 
