@@ -62,7 +62,7 @@ use clap::Args;
 
 use crate::client::connections::{Source, Target};
 use crate::client::login::{Login, SourceLogin};
-use crate::client::nodes::NodeClient;
+use crate::client::nodes::{NodeClient, NodeLine};
 use crate::client::partitioned::{Outcome, copy_parts};
 use crate::client::retry::through_failovers;
 use crate::client::servers::{Masters, Servers};
@@ -287,9 +287,10 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     }
     // The keys of a slot that has moved to a master which was already copied, or is new, were never seen.
     match is_from_cluster.then(|| Masters::ask(from, from_login)) {
-        Some(Ok(now)) if slot_groups(&now) != slot_groups(&sources) => problems.push(format!(
-            "slots of {from} have moved during the copy, so keys may be missing. Run the import again"
-        )),
+        Some(Ok(now)) if have_slots_moved(sources.members.as_deref(), now.members.as_deref()) => problems
+            .push(format!(
+                "slots of {from} have moved during the copy, so keys may be missing. Run the import again"
+            )),
         Some(Err(error)) => problems.push(format!(
             "cannot check whether slots have moved during the copy ({error:#}). Run the import again"
         )),
@@ -345,9 +346,14 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     if problems.is_empty() { Ok(()) } else { bail!("{}", problems.join("; ")) }
 }
 
-/// The slots of each master. A failover does not change the result, but a slot migration does.
-fn slot_groups(masters: &Masters) -> std::collections::BTreeSet<Vec<u16>> {
-    masters.members.iter().flatten().map(|line| line.slot_numbers()).filter(|it| !it.is_empty()).collect()
+/// Whether a shard has other slots now than before. A failover does not count.
+fn have_slots_moved(before: Option<&[NodeLine]>, now: Option<&[NodeLine]>) -> bool {
+    let before = before.unwrap_or_default();
+    now.unwrap_or_default().iter().filter(|line| !line.slots.is_empty()).any(|owner| {
+        let earlier = before.iter().find(|line| line.id == owner.id);
+        let master = earlier.map(|line| line.master.as_ref().unwrap_or(&line.id));
+        !before.iter().any(|line| Some(&line.id) == master && line.slot_numbers() == owner.slot_numbers())
+    })
 }
 
 /// Raises the target's fencing tokens above the source's, and returns whether that has succeeded. A failure
@@ -383,4 +389,24 @@ fn processes(nodes: &[(String, u16)], login: &Login) -> Result<BTreeSet<String>>
         info.get("run_id").cloned().with_context(|| format!("{host}:{port} reports no run_id"))
     };
     nodes.iter().map(id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_migration_during_the_copy_is_told_from_a_failover() {
+        let master = |id: &str, slots: &str| NodeLine {
+            id: id.into(),
+            slots: vec![slots.into()],
+            ..NodeLine::default()
+        };
+        let replica = NodeLine { id: "replica".into(), master: Some("a".into()), ..NodeLine::default() };
+        let before = [master("a", "0-99"), master("b", "100-16383"), replica];
+        let has_moved = |now: [NodeLine; 2]| have_slots_moved(Some(&before), Some(&now));
+        assert!(!has_moved([master("replica", "0-99"), master("b", "100-16383")]));
+        assert!(has_moved([master("a", "0-100"), master("b", "101-16383")]));
+        assert!(has_moved([master("new", "0-99"), master("b", "100-16383")]));
+    }
 }
