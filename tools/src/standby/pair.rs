@@ -291,7 +291,7 @@ impl Pair {
                 closed.state.role.peer_name
             ));
         }
-        if let Some(why) = self.missing_databases(1) {
+        if let Some(why) = self.sides[1].missing_databases(&self.sides[0]) {
             return refuse(why);
         }
         let again = standby.command_from("copy-again", from, Some(&source.login));
@@ -390,9 +390,8 @@ impl Pair {
     pub fn unfit(&self, side: usize) -> Option<String> {
         let older = "the standby has older formats than its source for storing data: upgrade it, and run \
              holdfast upgrade finish there";
-        let unfit = self
-            .missing_databases(side)
-            .or_else(|| self.missing_search(side))
+        let unfit = self.sides[side]
+            .missing_feature(&self.sides[1 - side])
             .or_else(|| self.lack_of_memory(side))
             .or_else(|| self.early_clock(side));
         unfit.or_else(|| self.has_older_formats(side).then(|| older.to_owned()))
@@ -444,26 +443,6 @@ impl Pair {
             "the clock of {} is more than {} s ahead of the source's, so keys would expire early: synchronize the clocks",
             self.sides[side].masters.iter().find(is_early)?.address,
             CLOCK_AHEAD_MS_MAX / 1000
-        ))
-    }
-
-    fn missing_search(&self, side: usize) -> Option<String> {
-        let has_indexes =
-            self.sides[1 - side].masters.iter().any(|it| it.state.has_indexes && !it.state.cannot_search);
-        let unable = self.sides[side].masters.iter().find(|it| it.state.cannot_search && has_indexes)?;
-        Some(format!(
-            "the source has search indexes, and {} answers no search: it is part of a sharded cluster, or has 'search-indexes no'",
-            unable.address
-        ))
-    }
-
-    /// Returns a message if the other cluster has keys in a database that clients of `side` could not select.
-    fn missing_databases(&self, side: usize) -> Option<String> {
-        let highest = self.sides[1 - side].masters.iter().map(|it| it.state.highest_database).max()?;
-        let short = self.sides[side].masters.iter().find(|it| it.state.databases <= highest.into())?;
-        Some(format!(
-            "the source uses database {highest}, which {} lacks. Raise `cluster-databases` at the standby's nodes, or `databases` in a replica set",
-            short.address
         ))
     }
 }

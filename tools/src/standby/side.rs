@@ -318,6 +318,30 @@ impl Side {
         });
         Ok(total(surveys.into_iter().collect::<Result<Vec<_>>>()?))
     }
+
+    /// Returns a message if `source` uses a database or a feature that clients of this cluster could not use.
+    pub fn missing_feature(&self, source: &Self) -> Option<String> {
+        self.missing_databases(source).or_else(|| self.missing_search(source))
+    }
+
+    fn missing_search(&self, source: &Self) -> Option<String> {
+        let has_indexes = source.masters.iter().any(|it| it.state.has_indexes && !it.state.cannot_search);
+        let unable = self.masters.iter().find(|it| it.state.cannot_search && has_indexes)?;
+        Some(format!(
+            "the source has search indexes, and {} answers no search: it is part of a sharded cluster, or has 'search-indexes no'",
+            unable.address
+        ))
+    }
+
+    /// Returns a message if `source` has keys in a database that clients of this cluster could not select.
+    pub fn missing_databases(&self, source: &Self) -> Option<String> {
+        let highest = source.masters.iter().map(|it| it.state.highest_database).max()?;
+        let short = self.masters.iter().find(|it| it.state.databases <= highest.into())?;
+        Some(format!(
+            "the source uses database {highest}, which {} lacks. Raise `cluster-databases` at the standby's nodes, or `databases` in a replica set",
+            short.address
+        ))
+    }
 }
 
 /// The survey of a cluster, from those of its masters.

@@ -111,11 +111,10 @@ pub fn attempt(
     )?;
     // The masters' answers show the slots as they are now, and no slot can migrate any more.
     source.check_whole()?;
-    let highest = source.masters.iter().map(|it| it.state.highest_database).max().unwrap_or_default();
-    ensure!(
-        standby.masters.iter().all(|it| it.state.databases > highest.into()),
-        "the source has begun to use database {highest}, which the standby lacks"
-    );
+    // Clients may have begun to use a database or a search index since the last check.
+    if let Some(missing) = standby.missing_feature(source) {
+        bail!("{missing}");
+    }
     let has_caught_up =
         || Ok(source.masters.iter().all(|it| session.has_all_of(it.state.shard, it.state.end.lsn)));
     ensure!(
