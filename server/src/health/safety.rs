@@ -32,7 +32,7 @@ pub fn shards(nodes: &[Node]) -> Vec<Shard> {
 }
 
 /// The `min-replicas-to-write` of a node, if it has reported its settings.
-pub(super) fn replicas_required_by(node: &Node) -> Option<usize> {
+pub fn replicas_required_by(node: &Node) -> Option<usize> {
     node.stats.as_ref()?.safety.settings.get("min-replicas-to-write")?.parse().ok()
 }
 

@@ -88,6 +88,9 @@ fn a_node_of_another_cluster_is_refused_and_keeps_its_functions() {
     }
     tool(&format!("cluster add {} --node {}", nodes[2], nodes[0])).unwrap_err();
     assert_eq!(cluster.ask(2, &["FCALL", "name", "0"]).text(), "production");
+    let new = start_on(&mut cluster, "c");
+    let refusal = tool(&format!("cluster add {new} --with-replica {} --node {}", nodes[3], nodes[0]));
+    assert_has(&refusal.unwrap_err(), &["belongs to another cluster. Nothing was changed"]);
 }
 
 #[test]
@@ -96,6 +99,11 @@ fn no_slot_moves_from_or_to_a_master_that_lacks_the_replicas_of_min_replicas_to_
     let (lacking, other) = (cluster.master_of_slot(0, 0), cluster.master_of_slot(0, 16383));
     assert!(cluster.ask(lacking, &["CONFIG", "SET", "min-replicas-to-write", "1"]).is_ok());
     let (_, replica) = cluster.shards(lacking).into_iter().find(|(master, _)| *master == lacking).unwrap();
+    let [leaving, asked] = [replica, lacking].map(|node| cluster.nodes[node].address());
+    assert_has(
+        &tool(&format!("cluster remove {leaving} --node {asked}")).unwrap_err(),
+        &["would then reject writes"],
+    );
     cluster.kill9(replica);
     cluster.wait_until("the master to miss its replica", TIMEOUT, || {
         let info = cluster.ask(lacking, &["INFO", "replication"]).text();

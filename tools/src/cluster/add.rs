@@ -110,14 +110,20 @@ fn check_new_shard(cluster: &NamedNode, master: &str, replicas: &[String]) -> Re
         cluster.connect()?.replica_set()?.is_none(),
         "a replica set has only one shard. Nothing was changed. Add each member without --with-replica"
     );
+    let lines = cluster.connect()?.cluster_nodes()?;
     let mut ids = BTreeSet::new();
     for address in replicas.iter().map(String::as_str).chain([master]) {
-        let id: String = NodeClient::at(address, &cluster.login)
-            .and_then(|mut node| node.call(&["CLUSTER", "MYID"]))
+        let known = NodeClient::at(address, &cluster.login)
+            .and_then(|mut node| node.cluster_nodes())
             .context("every node of the new shard must be running. Nothing was changed")?;
-        ensure!(ids.insert(id), "{address} is named twice. Nothing was changed");
+        let own = known.iter().find(|line| line.has("myself")).context("a node does not list itself")?;
+        ensure!(ids.insert(own.id.clone()), "{address} is named twice. Nothing was changed");
+        let is_in_use = known.iter().any(|line| !line.slots.is_empty());
+        ensure!(
+            !is_in_use || known.iter().any(|line| lines.iter().any(|member| member.id == line.id)),
+            "{address} belongs to another cluster. Nothing was changed"
+        );
     }
-    let lines = cluster.connect()?.cluster_nodes()?;
     let is_in_other_shard =
         |line: &&NodeLine| line.master.as_ref().is_some_and(|master| !ids.contains(master));
     if let Some(line) = lines.iter().filter(|line| ids.contains(&line.id)).find(is_in_other_shard) {

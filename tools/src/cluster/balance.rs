@@ -207,6 +207,8 @@ impl Plan {
             if gain == 0 {
                 continue;
             }
+            // The sizes are estimates: small keys with a TTL took 7 % more. Clients must also be able to write.
+            let gain = gain + gain / 8;
             let address = master.address();
             let info = NodeClient::at(&address, login)?.fields(&["INFO", "memory"])?;
             let number = |name| info.get(name).and_then(|value| value.parse::<u64>().ok()).unwrap_or(0);
@@ -215,7 +217,7 @@ impl Plan {
                 continue;
             }
             let text = format!(
-                "{address} would need {}, but its maxmemory is {}",
+                "{address} would need about {}, but its maxmemory is {}",
                 human_bytes(used + gain),
                 human_bytes(limit)
             );

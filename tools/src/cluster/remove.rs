@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_cluster::registry::voters::DOMAINS_MIN;
 use holdfast_server::health::report::Node;
+use holdfast_server::health::safety::replicas_required_by;
 use holdfast_server::health::waits;
 
 use super::balance::CopiesOption;
@@ -61,12 +62,12 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     }
     if *shard {
         let addresses = Vec::from_iter(members_of(&lines, master_of(&lines, node)?).map(NodeLine::address));
-        warn_of_lost_domains(&mut task, |member| addresses.contains(&member.address))?;
+        check_what_remains(&mut task, |member| addresses.contains(&member.address))?;
         task.run(|task| remove_shard(task, node, *copies))?;
         return task.run(|task| remove_replacements(task, &addresses));
     }
     let leaving = find(&lines, node)?;
-    warn_of_lost_domains(&mut task, |member| member.id == leaving.id)?;
+    check_what_remains(&mut task, |member| member.id == leaving.id)?;
     task.leaving.insert(leaving.id.clone());
     task.run(|task| {
         if task.lines()?.iter().any(|line| line.id == leaving.id) {
@@ -77,11 +78,28 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     })
 }
 
-/// Warns if the members that stay are on too few machines, or in too few zones, to survive the loss of one.
-fn warn_of_lost_domains(task: &mut Task<'_>, leaves: impl Fn(&Node) -> bool) -> Result<()> {
+/// Warns if the members that stay could not survive the loss of one machine or zone.
+///
+/// # Errors
+/// When a shard would be left with too few replicas to accept writes.
+fn check_what_remains(task: &mut Task<'_>, leaves: impl Fn(&Node) -> bool) -> Result<()> {
     let NamedNode { host, port, login, .. } = &task.cluster;
-    // The warning is only advice, so a failed question must not stop the removal.
+    // The nodes themselves protect the data, so a failed question must not stop the removal.
     let Ok(state) = status::ask(host, *port, login) else { return Ok(()) };
+    for master in state.nodes.iter().filter(|node| !node.slots.is_empty() && node.is_alive && !leaves(node)) {
+        let replicas =
+            state.nodes.iter().filter(|node| node.is_copy && node.master.as_ref() == Some(&master.id));
+        let (leaving, staying): (Vec<_>, Vec<_>) = replicas.partition(|node| leaves(node));
+        let address = &master.address;
+        ensure!(
+            leaving.is_empty() || Some(staying.len()) >= replicas_required_by(master),
+            "{address} would then reject writes, because of min-replicas-to-write. Nothing was changed. First add \
+             another replica, or lower that setting"
+        );
+        if !leaving.is_empty() && staying.is_empty() {
+            writeln!(task.out, "warning: {address} will have the only copy of its data")?;
+        }
+    }
     if let Some(domain) = lost_domain(&state.nodes, leaves) {
         writeln!(
             task.out,

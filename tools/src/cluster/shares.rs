@@ -106,7 +106,8 @@ impl<'p> Balance<'p> {
             if self.excess[to] + size > 0.0 {
                 to = self.neediest();
             }
-            let narrows_the_gap = self.excess[from] > 0.0 && size < self.excess[from] - self.excess[to];
+            // A slot that is nearly as large as the gap would only turn the gap around.
+            let narrows_the_gap = self.excess[from] > 0.0 && size * 1.1 < self.excess[from] - self.excess[to];
             if weight == 0.0 || narrows_the_gap {
                 self.move_slot(slot, from, to);
             }

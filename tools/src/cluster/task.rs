@@ -159,6 +159,16 @@ impl<'o> Task<'o> {
     /// one of its members.
     pub fn leaving_master<'l>(&mut self, lines: &'l [NodeLine], member: &str) -> Result<&'l NodeLine> {
         let master = master_of(lines, member)?;
+        // The address of a lost member of a drained shard may now belong to a member of a shard that stays.
+        let is_elsewhere = |line: &NodeLine| members_of(lines, master).all(|own| own.id != line.id);
+        if let Some(other) = lines.iter().find(|line| is_named(line, member) && is_elsewhere(line)) {
+            ensure!(
+                !self.leaving.is_empty() || master.slots.is_empty() || master.has("drained"),
+                "members of two shards have the address {member}, and one of them is {}. Nothing was changed. \
+                 Name the member by its ID, which `holdfast status --wide` shows",
+                other.id
+            );
+        }
         ensure!(
             self.leaving.is_empty() || self.leaving.contains(&master.id) || master.has("drained"),
             "{member} has moved to another shard while this command was running. Run the command again, and \
@@ -240,5 +250,12 @@ mod tests {
         };
         assert_eq!(task.leaving_master(&with_master("a"), "h:3").unwrap().id, "a");
         assert!(task.leaving_master(&with_master("b"), "h:3").is_err());
+
+        // A new node at the address of a drained shard's lost member has joined a shard that stays.
+        let mut lines = with_master("a");
+        lines.extend(parse_nodes("d h:3@1 master,fail,drained - 0 0 1 connected"));
+        task.leaving.clear();
+        let error = task.leaving_master(&lines, "h:3").unwrap_err();
+        assert!(error.to_string().contains("members of two shards"), "{error}");
     }
 }
