@@ -84,10 +84,13 @@ impl Authorities {
 }
 
 /// A node's TLS configuration for dialing and listening.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct TlsSetup {
     pub(super) dialer: Arc<ClientConfig>,
     pub(super) listener: Arc<ServerConfig>,
+    /// For dialers that prefer X25519. Among the groups that both sides support, a listener of rustls always
+    /// chooses P-384, whatever their order, so this one supports no other group.
+    pub(super) x25519_listener: Arc<ServerConfig>,
     check: Arc<PeerCheck>,
 }
 
@@ -110,16 +113,35 @@ impl TlsSetup {
             .dangerous()
             .with_custom_certificate_verifier(check.clone())
             .with_client_auth_cert(chain.clone(), key.clone_key())?;
-        let mut listener = ServerConfig::builder_with_details(provider, clock)
-            .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(check.clone())
-            .with_single_cert(chain, key)?;
         dialer.alpn_protocols = vec![PROTOCOL.into()];
-        listener.alpn_protocols = vec![PROTOCOL.into()];
         // A resumed session would skip the check of the certificate.
         dialer.resumption = Resumption::disabled();
-        listener.send_tls13_tickets = 0;
-        Ok(Self { dialer: Arc::new(dialer), listener: Arc::new(listener), check })
+        let listener_with = |provider| -> Result<Arc<ServerConfig>, Error> {
+            let mut listener = ServerConfig::builder_with_details(provider, clock.clone())
+                .with_protocol_versions(&[&TLS13])?
+                .with_client_cert_verifier(check.clone())
+                .with_single_cert(chain.clone(), key.clone_key())?;
+            listener.alpn_protocols = vec![PROTOCOL.into()];
+            listener.send_tls13_tickets = 0;
+            Ok(Arc::new(listener))
+        };
+        let mut only_x25519 = bus_provider();
+        only_x25519.kx_groups.truncate(1);
+        let x25519_listener = listener_with(Arc::new(only_x25519))?;
+        let listener = listener_with(provider)?;
+        Ok(Self { dialer: Arc::new(dialer), listener, x25519_listener, check })
+    }
+
+    /// Makes the dialer offer the key exchange groups in rustls's own order, as version 1.0 does.
+    #[cfg(test)]
+    pub(super) fn dial_like_version_1_0(&mut self) {
+        let dialer = ClientConfig::builder_with_provider(Arc::new(provider()))
+            .with_protocol_versions(&[&TLS13])
+            .expect("ring supports TLS 1.3")
+            .dangerous()
+            .with_custom_certificate_verifier(self.check.clone())
+            .with_client_cert_resolver(self.dialer.client_auth_cert_resolver.clone());
+        self.dialer = Arc::new(dialer);
     }
 
     /// Checks the certificate chain that a node has presented. The node's own certificate comes first.

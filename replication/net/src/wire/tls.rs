@@ -17,7 +17,8 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use holdfast_storage::platform::locks::Mutex;
 use rustls::pki_types::UnixTime;
-use rustls::{ClientConnection, Connection, ServerConnection};
+use rustls::server::Acceptor;
+use rustls::{ClientConnection, Connection, NamedGroup, ServerConnection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use crate::wire::certificates::{self, Certificates, TlsSetup};
@@ -27,6 +28,8 @@ use crate::wire::certificates::{self, Certificates, TlsSetup};
 const READ_BYTES_MIN: usize = 2 << 10;
 /// At most this many bytes are read or encrypted at a time.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
+/// The listener looks for the dialer's preferred key exchange in at most this many bytes.
+const CLIENT_HELLO_BYTES_MAX: usize = 16 << 10;
 
 /// The halves of a connection whose TLS handshake is done.
 pub type Halves<R, W> = (TlsReader<R>, TlsWriter<W>);
@@ -42,7 +45,8 @@ pub async fn dial<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let setup = certificates.current().map_err(invalid)?;
     // With an IP address as server name, rustls sends no SNI.
     let tls = ClientConnection::new(setup.dialer.clone(), Ipv4Addr::UNSPECIFIED.into()).map_err(invalid)?;
-    handshake(socket, Session::new(tls.into(), certificates, setup)).await
+    let encrypted = BytesMut::with_capacity(READ_BYTES_MIN);
+    handshake(socket, Session::new(tls.into(), certificates, setup), encrypted).await
 }
 
 /// The listener's side of the handshake.
@@ -50,20 +54,46 @@ pub async fn dial<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
 /// # Errors
 /// As [`dial`].
 pub async fn accept<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
-    socket: (R, W),
+    mut socket: (R, W),
     certificates: &Certificates,
 ) -> io::Result<Halves<R, W>> {
+    let mut encrypted = BytesMut::with_capacity(READ_BYTES_MIN);
+    let preferred = read_preferred_group(&mut socket.0, &mut encrypted).await?;
     let setup = certificates.current().map_err(invalid)?;
-    let tls = ServerConnection::new(setup.listener.clone()).map_err(invalid)?;
-    handshake(socket, Session::new(tls.into(), certificates, setup)).await
+    let config = if preferred == Some(NamedGroup::X25519) { &setup.x25519_listener } else { &setup.listener };
+    let tls = ServerConnection::new(config.clone()).map_err(invalid)?;
+    handshake(socket, Session::new(tls.into(), certificates, setup), encrypted).await
 }
 
+/// Reads the dialer's first message into `encrypted`, and returns the first key exchange group that it offers.
+/// Returns `None` if the message is not valid. The handshake then finds that out again, and tells the dialer.
+async fn read_preferred_group(
+    input: &mut (impl AsyncRead + Unpin),
+    encrypted: &mut BytesMut,
+) -> io::Result<Option<NamedGroup>> {
+    let mut acceptor = Acceptor::default();
+    let mut parsed = 0;
+    while parsed < CLIENT_HELLO_BYTES_MAX {
+        if parsed == encrypted.len() && input.read_buf(encrypted).await? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        let Ok(taken @ 1..) = acceptor.read_tls(&mut &encrypted[parsed..]) else { break };
+        parsed += taken;
+        let Ok(accepted) = acceptor.accept() else { break };
+        if let Some(accepted) = accepted {
+            return Ok(accepted.client_hello().named_groups().and_then(|groups| groups.first().copied()));
+        }
+    }
+    Ok(None)
+}
+
+/// Completes the handshake. `encrypted` holds what has been read from the socket so far.
 async fn handshake<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     (input, output): (R, W),
     session: Session,
+    encrypted: BytesMut,
 ) -> io::Result<Halves<R, W>> {
     let session = Arc::new(Mutex::new(session));
-    let encrypted = BytesMut::with_capacity(READ_BYTES_MIN);
     let mut reader = TlsReader { socket: input, session: session.clone(), encrypted, room: READ_BYTES_MIN };
     let mut writer = TlsWriter { socket: output, session: session.clone(), encrypted: Vec::new(), sent: 0 };
     while session.lock().tls.is_handshaking() {
@@ -281,5 +311,36 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for TlsWriter<W> {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_send(cx))?;
         Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::HandshakeKind;
+
+    use super::*;
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn the_listener_takes_the_group_that_the_dialer_prefers_without_a_further_round_trip() {
+        let certificates = Certificates::default();
+        for group in [NamedGroup::X25519, NamedGroup::secp384r1] {
+            let mut setup = TlsSetup::clone(&certificates.current().unwrap());
+            if group != NamedGroup::X25519 {
+                setup.dial_like_version_1_0();
+            }
+            let of_dialer = Certificates::default();
+            of_dialer.replace(Some(Arc::new(setup)));
+            let (near, far) = tokio::io::duplex(100);
+            let dialing = async {
+                let (reader, mut writer) = dial(tokio::io::split(near), &of_dialer).await.unwrap();
+                writer.send_own_messages().await.unwrap();
+                (reader, writer)
+            };
+            let (_dialer, accepted) = tokio::join!(dialing, accept(tokio::io::split(far), &certificates));
+            let (reader, _writer) = accepted.unwrap();
+            let tls = &reader.session.lock().tls;
+            assert_eq!(tls.negotiated_key_exchange_group().map(|it| it.name()), Some(group));
+            assert_eq!(tls.handshake_kind(), Some(HandshakeKind::Full));
+        }
     }
 }
