@@ -122,8 +122,8 @@ mod scenarios;
 
 pub use gossip::cluster_time::OwnClocks;
 pub use gossip::message::{
-    Body, Header, JoinRequest, LogReport, MeetRefusal, Message, MessageCounts, MessageKind, NodeLocation,
-    NodeReport, SyncedLog,
+    Body, Header, JoinRequest, LinkReport, LogReport, MeetRefusal, Message, MessageCounts, MessageKind,
+    NodeLocation, NodeReport, SyncedLog,
 };
 pub use gossip::view::{
     ClusterStats, DownReason, Health, Liveness, NodeView, Owner, Routes, ShardRoute, ShardView, View,

@@ -244,7 +244,7 @@ impl ShardMember {
             synced: self.store.directory().identity().synced,
             // Only the cluster core knows whether this node stalls writes, so `false` is a placeholder.
             stalls: false,
-            fills_link: false,
+            link: Default::default(),
             stream_down_ms: match down_since_ms {
                 _ if self.store.directory().is_log_new() => u64::MAX,
                 STREAM_IS_UP => 0,

@@ -297,6 +297,13 @@ impl Echoes {
         self.has_last_failed = true;
     }
 
+    /// Ends the running echo, which has failed for a reason that may lie with its sender. It counts neither
+    /// for nor against the other node.
+    pub fn end_without_verdict(&mut self) {
+        self.passes_until_ms = None;
+        self.passes_in_a_row = 0;
+    }
+
     /// Like [`Self::end`], but for use while this node's own traffic saturates its link. A failed echo then
     /// does not show that the link is faulty, and neither do the echoes that failed before the traffic was
     /// noticed.

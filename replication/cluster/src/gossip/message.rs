@@ -51,12 +51,23 @@ pub struct LogReport {
     /// The node would be a poor master, because its process or its disk has often stalled recently, or its
     /// network link has delayed writes.
     pub stalls: bool,
-    /// The node's replies or full copies have recently saturated its machine's network link, which delays all
-    /// nodes on that machine. The cluster core sets this field, not the driver.
-    pub fills_link: bool,
+    /// The state of the node's network link. The cluster core sets this field, not the driver.
+    pub link: LinkReport,
     /// The node's disk is full, has failed or hangs. This is one of several reasons for `can_write` to be
     /// false.
     pub disk_fails: bool,
+}
+
+/// What a node knows about its own network link.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct LinkReport {
+    /// The node's replies or full copies have recently saturated its machine's link, which delays all nodes
+    /// on that machine.
+    pub is_full: bool,
+    /// The node is a master whose writes wait for its only replica. That replica then tests its own link.
+    pub awaits_replica: bool,
+    /// Several of the node's tests of its link with a third machine have failed lately.
+    pub is_unreliable: bool,
 }
 
 impl LogReport {

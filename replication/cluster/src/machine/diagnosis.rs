@@ -22,9 +22,11 @@
 //! master does when the fault is its own.
 //!
 //! An echo to the replica competes with the log, and an echo to a third machine does not. If the master's
-//! machine limits the traffic to each destination, only the echo to the replica fails. So the master blames
-//! the replica only after the third machine has fetched several megabytes, at a rate that is clearly higher
-//! than a slow replica's.
+//! machine limits the traffic to each destination, only the echo to the replica fails. So while the log
+//! advances, a failed echo counts only if the replica confirms a fault of its own: it tests its link with the
+//! third machine, on a path that the master's machine cannot affect. If the log stands still, the replica
+//! may be unable to confirm anything. In both cases the third machine must also have fetched several
+//! megabytes from the master, at a rate that is clearly higher than a slow replica's.
 //!
 //! If the echoes to the third machine and to the replica all pass, neither machine is to blame. New
 //! connections work then, so the master asks the replica to reconnect.
@@ -36,6 +38,7 @@ use holdfast_ids::{FormatLevel, NodeId, ShardId, Zone};
 use super::Cluster;
 use super::under_way::Diagnosis;
 use crate::election::echoes::{EchoOutcome, EchoPurpose, FETCH_BYTES, RATE_TEST_FETCHES};
+use crate::gossip::message::LinkReport;
 use crate::gossip::view::Health;
 use crate::in_sync::WriteAck;
 use crate::in_sync::evidence::{Blame, CommitDelays, Verdict, Verdicts};
@@ -61,6 +64,9 @@ const LONG_ECHOES_FROM_MS: u64 = 5000;
 /// A replica that has made no progress at all for this long is blamed even if the path to a third machine is
 /// slow. A traffic limit on the master's machine would have let something through.
 const DEAD_PATH_MS: u64 = 10_000;
+/// After the log has stalled for this long, it no longer competes with an echo to the replica. A traffic
+/// limit on the master's machine has had time to recover.
+const IDLE_PATH_MS: u64 = 1500;
 /// A voter that was heard within this time is running.
 const RUNNING_HEARD_MS: u64 = 1000;
 /// Echoes are sent while writes have waited at least this long for all replicas lately.
@@ -73,11 +79,15 @@ const OUTAGE_MS: u64 = 2000;
 /// than the log does.
 const FULL_LINK_STALL_MS_MAX: u64 = 5000;
 
+fn are_replicas_slow(delays: &CommitDelays) -> bool {
+    delays.all_stalled_ms() > 0 || delays.all_waited_ms() >= ECHO_FROM_WAITED_MS
+}
+
 impl Cluster {
     /// Takes the log stream's report, and tests this node's link if the report gives a reason.
     pub(super) fn on_delays(&mut self, now_ms: u64, delays: CommitDelays, out: &mut Outputs) {
         self.stalls.on_disk_pause(now_ms, delays.disk_pause_ms, self.settings.slow_replica_wait_ms);
-        let are_replicas_slow = delays.all_stalled_ms() > 0 || delays.all_waited_ms() >= ECHO_FROM_WAITED_MS;
+        let are_replicas_slow = are_replicas_slow(&delays);
         let round_trips =
             delays.replicas.iter().filter_map(|replica| Some(self.table.get(replica.node)?.round_trip));
         let queue_ms = round_trips.filter_map(|trip| Some(trip.latest_ms() - trip.ms()?)).min().unwrap_or(0);
@@ -98,7 +108,7 @@ impl Cluster {
             self.send_replica_echo(now_ms, fetches, out);
         }
         let echoes = &self.diagnosis.echoes;
-        if echoes.is_due(now_ms, are_replicas_slow)
+        if echoes.is_due(now_ms, are_replicas_slow || self.is_awaited_by_master(now_ms))
             || echoes.is_due_while_alone(now_ms) && self.is_alone_beside_healthy_replica()
         {
             self.send_echo(now_ms, &self.healthy_echo_voters(), out);
@@ -109,6 +119,29 @@ impl Cluster {
     fn only_replica(&self) -> Option<NodeId> {
         let (_, own) = self.registry.shard_of(self.me)?;
         own.replicas.first().copied().filter(|_| own.master == self.me && own.replicas.len() == 1)
+    }
+
+    /// The other member of this node's shard, if the shard has exactly one replica.
+    fn only_other_member(&self) -> Option<NodeId> {
+        let (_, own) = self.registry.shard_of(self.me)?;
+        own.members().find(|member| *member != self.me).filter(|_| own.replicas.len() == 1)
+    }
+
+    /// Whether this node is its shard's only replica, and its master reports that writes wait for it.
+    fn is_awaited_by_master(&self, now_ms: u64) -> bool {
+        let report = self.only_other_member().and_then(|other| self.positions_if_healthy(now_ms, other));
+        self.only_replica().is_none() && report.is_some_and(|report| report.link.awaits_replica)
+    }
+
+    /// What this node tells the other nodes about its link.
+    pub(super) fn link_report(&self, now_ms: u64) -> LinkReport {
+        let Diagnosis { delays, echoes, link_load, .. } = &self.diagnosis;
+        let has_echoes = self.registry.format_level >= FormatLevel::ECHOES;
+        LinkReport {
+            is_full: link_load.has_filled_link(now_ms),
+            awaits_replica: has_echoes && self.only_replica().is_some() && are_replicas_slow(delays),
+            is_unreliable: echoes.is_link_unreliable(now_ms),
+        }
     }
 
     /// Sends an echo to a replica of the in-sync set, preferably to one whose connection has degraded.
@@ -136,7 +169,23 @@ impl Cluster {
     pub(super) fn on_replica_echo_done(&mut self, now_ms: u64, done: &Done) {
         let outcome = if let Done::Echoed(outcome) = done { *outcome } else { EchoOutcome::Refused };
         self.diagnosis.replica_echoes.note_refusal(now_ms, outcome);
-        self.diagnosis.replica_echoes.end(now_ms, outcome);
+        if outcome == EchoOutcome::Lost && self.may_own_traffic_limit_explain_loss(now_ms) {
+            self.diagnosis.replica_echoes.end_without_verdict();
+        } else {
+            self.diagnosis.replica_echoes.end(now_ms, outcome);
+        }
+    }
+
+    /// Whether an echo to the only replica may have been lost because this node's other traffic uses up a
+    /// limit on this node's machine.
+    fn may_own_traffic_limit_explain_loss(&self, now_ms: u64) -> bool {
+        let Some(replica) = self.only_replica() else { return false };
+        let Diagnosis { delays, link_load, .. } = &self.diagnosis;
+        let report = self.positions_if_healthy(now_ms, replica);
+        let confirms_fault = report.is_some_and(|report| report.stalls || report.link.is_unreliable);
+        // Replies to clients on the replica's machine use the same path, even while the log stands still.
+        let idle_after_ms = if link_load.is_heavy(now_ms) { FULL_LINK_STALL_MS_MAX } else { IDLE_PATH_MS };
+        !confirms_fault && delays.all_stalled_ms() < idle_after_ms
     }
 
     /// Whether a slow replica is waiting for the log, and receives large messages on new connections.
@@ -254,14 +303,14 @@ impl Cluster {
     }
 
     /// The voters whose answer to an echo would show that this node's link works. They are on other machines
-    /// than this node, and than its only replica.
+    /// than this node. In a shard with one replica, they are also on other machines than the other member.
     fn echo_voters(&self) -> Vec<NodeId> {
         if self.registry.format_level < FormatLevel::ECHOES {
             return Vec::new();
         }
-        let only_replica = self.only_replica();
+        let other_member = self.only_other_member();
         let is_elsewhere = |voter: &NodeId| {
-            [self.me].into_iter().chain(only_replica).all(|node| self.zone_of(node) != self.zone_of(*voter))
+            [self.me].into_iter().chain(other_member).all(|node| self.zone_of(node) != self.zone_of(*voter))
         };
         self.registry.other_voters(self.me).filter(is_elsewhere).collect()
     }
@@ -339,7 +388,7 @@ impl Cluster {
         let mut neighbours = self.registry.nodes.values().filter(|record| Some(&record.zone) == zone);
         self.diagnosis.delays.all_stalled_ms() <= FULL_LINK_STALL_MS_MAX
             && neighbours.any(|record| {
-                self.positions_if_healthy(now_ms, record.id).is_some_and(|report| report.fills_link)
+                self.positions_if_healthy(now_ms, record.id).is_some_and(|report| report.link.is_full)
             })
     }
 

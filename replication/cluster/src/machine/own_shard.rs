@@ -10,7 +10,7 @@ use super::{Cluster, detector};
 use crate::election::handover::{
     MasterStep, ReplicaStep, election_when_log_fails, handover_to_best_replica, may_fail_over,
 };
-use crate::gossip::message::LogReport;
+use crate::gossip::message::{LinkReport, LogReport};
 use crate::gossip::view::Health;
 use crate::in_sync::WriteAck;
 use crate::interface::actions::Action;
@@ -245,7 +245,8 @@ impl Cluster {
         let mut positions = self.positions?;
         positions.can_write &= !self.is_cut_off(now_ms);
         positions.stalls = self.is_poor_master(now_ms);
-        positions.fills_link |= self.diagnosis.link_load.has_filled_link(now_ms);
+        let link = self.link_report(now_ms);
+        positions.link = LinkReport { is_full: link.is_full || positions.link.is_full, ..link };
         if positions.whole && self.is_older_than_remembered() {
             positions.whole = false;
             positions.outdated = true;

@@ -50,6 +50,10 @@ fn hold_up_replica_4(w: &mut World) {
     w.nodes.get_mut(&node_id(4)).unwrap().is_held_up = true;
 }
 
+fn break_link_of_replica_4(w: &mut World) {
+    w.nodes.get_mut(&node_id(4)).unwrap().loses_large_packets = true;
+}
+
 fn blame_of_replica_4(w: &World) -> Blame {
     w.nodes[&node_id(1)].verdicts[&node_id(4)].blame
 }
@@ -125,11 +129,24 @@ fn a_master_that_limits_the_traffic_to_each_destination_does_not_blame_its_repli
 }
 
 #[test]
+fn while_the_log_advances_only_a_replica_that_confirms_its_fault_is_blamed() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    // Only the echoes from the master to the replica fail, as under a generous limit for each destination.
+    hold_up_replica_4(&mut w);
+    delay_replicas(&mut w, 1300, 12_000);
+    assert_eq!(w.run_until(45_000, |w| blame_of_replica_4(w) != Blame::Unproven), None);
+    let culprit = w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit);
+    assert_eq!(culprit, Some(Culprit::PathToReplica(node_id(4))));
+    break_link_of_replica_4(&mut w);
+    assert!(w.run_until(10_000, |w| blame_of_replica_4(w) == Blame::Chronic).is_some());
+}
+
+#[test]
 fn a_slow_replica_is_blamed_only_if_the_path_to_a_third_machine_is_clearly_faster() {
     // 100 ms for each fetch is 650 KB/s. Long echoes pass at that rate, but the replica counts as slow.
     for (fetch_ms, is_blamed) in [(100, false), (10, true)] {
         let mut w = on_three_machines(1, FormatLevel::ECHOES);
-        hold_up_replica_4(&mut w);
+        break_link_of_replica_4(&mut w);
         w.nodes.get_mut(&node_id(1)).unwrap().fetch_ms = fetch_ms;
         delay_replicas(&mut w, 0, 12_000);
         let blamed_after = w.run_until(20_000, |w| blame_of_replica_4(w) == Blame::Chronic);
@@ -142,7 +159,7 @@ fn a_slow_replica_is_blamed_only_if_the_path_to_a_third_machine_is_clearly_faste
 #[test]
 fn an_echo_that_is_late_now_and_then_does_not_protect_a_replica_whose_echoes_all_fail() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
-    hold_up_replica_4(&mut w);
+    break_link_of_replica_4(&mut w);
     delay_replicas(&mut w, 0, 12_000);
     w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas[0].owed_bytes = 2000;
     w.nodes.get_mut(&node_id(1)).unwrap().fetch_ms = 400;
@@ -331,9 +348,9 @@ fn a_replica_is_to_blame_when_the_voters_say_so_or_when_no_echo_is_possible() {
 #[test]
 fn frequent_waits_are_the_replicas_fault_if_echoes_pass_and_the_masters_if_they_fail() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
-    hold_up_replica_4(&mut w);
+    break_link_of_replica_4(&mut w);
     delay_replicas(&mut w, 0, 12_000);
-    w.run(4000);
+    w.run(6000);
     assert_eq!((blame_of_replica_4(&w), w.master_of(1, 2)), (Blame::Chronic, 1));
     let culprit = |w: &World| w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit);
     assert_eq!(culprit(&w), Some(Culprit::Replica(node_id(4))));

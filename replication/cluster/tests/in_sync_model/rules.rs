@@ -291,7 +291,7 @@ fn positions(reported: &ReportedPositions, fence: u8) -> LogReport {
         trusted: reported.trusted,
         synced: reported.synced,
         stalls: false,
-        fills_link: false,
+        link: Default::default(),
         disk_fails: false,
         stream_down_ms: 0,
         can_write: true,

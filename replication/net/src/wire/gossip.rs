@@ -3,7 +3,8 @@
 //! to the end.
 
 use holdfast_cluster::gossip::message::{
-    Body, Enquiry, Header, JoinRequest, LogReport, MeetRefusal, Message, NodeLocation, NodeReport, PongClocks,
+    Body, Enquiry, Header, JoinRequest, LinkReport, LogReport, MeetRefusal, Message, NodeLocation,
+    NodeReport, PongClocks,
 };
 use holdfast_cluster::registry::change::{NodeAddress, NodeRecord, SetMember};
 use holdfast_cluster::registry::obstacle::Obstacle;
@@ -52,8 +53,20 @@ struct LogReportDef {
     #[serde(default)]
     disk_fails: bool,
     // Only the last field may be left out. Remove `skip_serializing_if` when another field is appended.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    fills_link: bool,
+    #[serde(default, skip_serializing_if = "is_usual", with = "LinkReportDef")]
+    link: LinkReport,
+}
+
+fn is_usual(link: &LinkReport) -> bool {
+    *link == LinkReport::default()
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "LinkReport")]
+struct LinkReportDef {
+    is_full: bool,
+    awaits_replica: bool,
+    is_unreliable: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -317,7 +330,7 @@ mod tests {
                 damaged: false,
                 synced: true,
                 stalls: false,
-                fills_link: false,
+                link: LinkReport::default(),
                 disk_fails: false,
                 trusted: true,
                 stream_down_ms: 12,
@@ -342,7 +355,8 @@ mod tests {
     /// A header with all the fields that may be left out.
     fn whole_header() -> Header {
         let header = header_with_clocks();
-        Header { positions: header.positions.map(|at| LogReport { fills_link: true, ..at }), ..header }
+        let link = LinkReport { is_full: true, awaits_replica: false, is_unreliable: true };
+        Header { positions: header.positions.map(|at| LogReport { link, ..at }), ..header }
     }
 
     fn record() -> NodeRecord {

@@ -38,7 +38,7 @@ fn answered(n: u8, lsn: u64) -> MemberState {
         damaged: false,
         synced: false,
         stalls: false,
-        fills_link: false,
+        link: Default::default(),
         disk_fails: false,
         trusted: true,
         stream_down_ms: 0,

@@ -182,7 +182,7 @@ impl World {
             damaged: false,
             synced: false,
             stalls: false,
-            fills_link: node.fills_link,
+            link: LinkReport { is_full: node.fills_link, ..LinkReport::default() },
             disk_fails: false,
             trusted: node.positions.trusted,
             stream_down_ms,
