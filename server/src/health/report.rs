@@ -99,6 +99,13 @@ pub struct Node {
     pub after_power_cut: Option<AfterPowerCut>,
 }
 
+impl Node {
+    /// The node's `min-replicas-to-write`, if it has reported its settings.
+    pub fn required_replicas(&self) -> Option<usize> {
+        self.stats.as_ref()?.safety.settings.get("min-replicas-to-write")?.parse().ok()
+    }
+}
+
 /// What a power cut has left of the log of a member that was in sync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AfterPowerCut {

@@ -31,17 +31,12 @@ pub fn shards(nodes: &[Node]) -> Vec<Shard> {
         .collect()
 }
 
-/// The `min-replicas-to-write` of a node, if it has reported its settings.
-pub fn replicas_required_by(node: &Node) -> Option<usize> {
-    node.stats.as_ref()?.safety.settings.get("min-replicas-to-write")?.parse().ok()
-}
-
 /// How many arbitrary machines may fail at once while each shard still has the copies that it needs to accept
 /// writes, and a majority of the voters is left.
 pub fn machines_that_may_fail(nodes: &[Node], shards: &[Shard]) -> usize {
     let by_copies = shards.iter().map(|shard| shard.leading_machines.saturating_sub(1)).min().unwrap_or(0);
     let by_minimum = |shard: &Shard| {
-        let required = replicas_required_by(nodes.iter().find(|node| node.slots == shard.slots)?)?;
+        let required = nodes.iter().find(|node| node.slots == shard.slots)?.required_replicas()?;
         Some(shard.machines.len().saturating_sub(required + 1))
     };
     let by_copies = shards.iter().filter_map(by_minimum).fold(by_copies, usize::min);

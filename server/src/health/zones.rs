@@ -144,7 +144,7 @@ fn why_needed(nodes: &[Node], zone: &str, zone_count: usize) -> Option<String> {
     let master = masters.find(|master| {
         let copies =
             left().filter(|node| node.is_copy && *node.master.as_ref().unwrap_or(&node.id) == master.id);
-        super::safety::replicas_required_by(master) >= Some(copies.count())
+        master.required_replicas() >= Some(copies.count())
     })?;
     Some(format!("the shard of {} would reject writes, because of min-replicas-to-write", master.address))
 }
@@ -271,7 +271,7 @@ mod tests {
         for (zone, is_well) in [("", true), ("b", true), ("d", false)] {
             let state =
                 state_with("AABBCCBbccaa", true, &[], [&[], &[("setting_cluster-preferred-zone", zone)]]);
-            assert_eq!(state.is_well, is_well, "{:?}", state.problems);
+            assert_eq!(state.problems.is_empty(), is_well, "{:?}", state.problems);
         }
     }
 

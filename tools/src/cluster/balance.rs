@@ -207,7 +207,8 @@ impl Plan {
             if gain == 0 {
                 continue;
             }
-            // The sizes are estimates: small keys with a TTL took 7 % more. Clients must also be able to write.
+            // The sizes are estimates: small keys with a TTL took 7 % more. Clients must also be able to
+            // write.
             let gain = gain + gain / 8;
             let address = master.address();
             let info = NodeClient::at(&address, login)?.fields(&["INFO", "memory"])?;

@@ -9,7 +9,6 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_cluster::registry::voters::DOMAINS_MIN;
 use holdfast_server::health::report::Node;
-use holdfast_server::health::safety::replicas_required_by;
 use holdfast_server::health::waits;
 
 use super::balance::CopiesOption;
@@ -92,7 +91,7 @@ fn check_what_remains(task: &mut Task<'_>, leaves: impl Fn(&Node) -> bool) -> Re
         let (leaving, staying): (Vec<_>, Vec<_>) = replicas.partition(|node| leaves(node));
         let address = &master.address;
         ensure!(
-            leaving.is_empty() || Some(staying.len()) >= replicas_required_by(master),
+            leaving.is_empty() || Some(staying.len()) >= master.required_replicas(),
             "{address} would then reject writes, because of min-replicas-to-write. Nothing was changed. First add \
              another replica, or lower that setting"
         );

@@ -65,8 +65,9 @@ pub async fn accept<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     handshake(socket, Session::new(tls.into(), certificates, setup), encrypted).await
 }
 
-/// Reads the dialer's first message into `encrypted`, and returns the first key exchange group that it offers.
-/// Returns `None` if the message is not valid. The handshake then finds that out again, and tells the dialer.
+/// Reads the dialer's first message into `encrypted`, and returns the first key exchange group that it
+/// offers. Returns `None` if the message is not valid. The handshake then finds that out again, and tells the
+/// dialer.
 async fn read_preferred_group(
     input: &mut (impl AsyncRead + Unpin),
     encrypted: &mut BytesMut,

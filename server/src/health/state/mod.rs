@@ -35,7 +35,8 @@ pub struct ClusterState {
     pub machines_that_may_fail: usize,
     /// Whether an availability zone may fail; `None` if no node has an `availability-zone`.
     pub zones: Option<ZoneSafety>,
-    /// The asked node is cut off, or another node knows a newer epoch. Nothing is then said to be able to fail.
+    /// The asked node is cut off, or another node knows a newer epoch. Nothing is then said to be able to
+    /// fail.
     pub is_view_outdated: bool,
     /// Why the cluster, or a part of it, does not serve; `None` when it does.
     pub down_reason: Option<String>,

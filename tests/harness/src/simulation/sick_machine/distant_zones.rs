@@ -7,7 +7,8 @@ use super::super::findings::Finding;
 use super::super::run::Simulation;
 use super::combination::Writes;
 
-/// The shortest round trips between the three pairs of regions, in ms. The seed decides which pair gets which.
+/// The shortest round trips between the three pairs of regions, in ms. The seed decides which pair gets
+/// which.
 const ROUND_TRIPS_MS: [u64; 3] = [30, 80, 140];
 /// Each message takes up to this much longer.
 const JITTER: Duration = Duration::from_millis(30);
