@@ -98,6 +98,9 @@ impl Echo {
 pub enum EchoPurpose {
     /// The sender's own link.
     OwnLink,
+    /// The sender's own link, in the direction in which a replica receives the log: the sender fetches the
+    /// data from the voter.
+    OwnInboundLink,
     /// The path to the sender's replica, and the replica itself. The replica confirms the echo only if it is
     /// waiting for more of the log, and not for its own disk or process.
     Replica,
@@ -112,6 +115,8 @@ pub enum EchoOutcome {
     Answered,
     /// The echo was not answered in time, or its connection broke.
     Lost,
+    /// The replica has answered that it waits for its own disk or process.
+    NotReady,
     /// The echo says nothing about the link: the voter's process does not run, or the replica could not
     /// connect to the master.
     Refused,
@@ -203,8 +208,8 @@ impl Echoes {
         self.is_fast_until_ms = now_ms + fast_ms + ROUND_TRIPS * trip_ms;
         let timeout_ms = pass_ms + LOST_AFTER_MS;
         // The steps of an echo to a replica are timed by its sender, so any answer counts as in time.
-        self.passes_until_ms =
-            Some(if purpose == EchoPurpose::OwnLink { now_ms + pass_ms } else { u64::MAX });
+        let is_to_voter = matches!(purpose, EchoPurpose::OwnLink | EchoPurpose::OwnInboundLink);
+        self.passes_until_ms = Some(if is_to_voter { now_ms + pass_ms } else { u64::MAX });
         Some(Echo { to, timeout_ms, purpose, fetches, pass_ms, accept_ms: pass_ms })
     }
 

@@ -58,7 +58,7 @@ pub struct LogReport {
     pub disk_fails: bool,
 }
 
-/// What a node knows about its own network link.
+/// What a node knows about its own network link, and about other causes of slow replication.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LinkReport {
     /// The node's replies or full copies have recently saturated its machine's link, which delays all nodes
@@ -68,6 +68,9 @@ pub struct LinkReport {
     pub awaits_replica: bool,
     /// Several of the node's tests of its link with a third machine have failed lately.
     pub is_unreliable: bool,
+    /// The node's process or disk has often paused lately. Unlike [`LogReport::stalls`], this does not
+    /// outlast a fault of the link by minutes.
+    pub has_pauses: bool,
 }
 
 impl LogReport {

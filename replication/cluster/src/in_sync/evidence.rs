@@ -35,6 +35,9 @@ pub struct ReplicaDelay {
     /// For how long the master has waited for the replica's acknowledgement while the replica made no
     /// progress. This is 0 until the delay is long enough to count as slow.
     pub stalled_ms: u64,
+    /// The part of `stalled_ms` in which the replica has not even received pieces of a large group of
+    /// records.
+    pub idle_ms: u64,
     /// The total time of the replica's slow acknowledgements within
     /// [`WINDOW_MS`](super::pauses::WINDOW_MS).
     pub waited_ms: u64,

@@ -22,11 +22,11 @@
 //! master does when the fault is its own.
 //!
 //! An echo to the replica competes with the log, and an echo to a third machine does not. If the master's
-//! machine limits the traffic to each destination, only the echo to the replica fails. So while the log
-//! advances, a failed echo counts only if the replica confirms a fault of its own: it tests its link with the
-//! third machine, on a path that the master's machine cannot affect. If the log stands still, the replica
-//! may be unable to confirm anything. In both cases the third machine must also have fetched several
-//! megabytes from the master, at a rate that is clearly higher than a slow replica's.
+//! machine limits the traffic to each destination, only the echo to the replica fails. So a failed echo
+//! counts only if the replica confirms a fault of its own. To find one, the replica tests its link with the
+//! third machine, on a path that the master's machine cannot affect. The third machine must also have fetched
+//! several megabytes from the master, at a rate that is clearly higher than a slow replica's. Neither is
+//! needed if the replica has received nothing for [`DEAD_PATH_MS`].
 //!
 //! If the echoes to the third machine and to the replica all pass, neither machine is to blame. New
 //! connections work then, so the master asks the replica to reconnect.
@@ -61,12 +61,10 @@ const ECHOES_FOR_RECONNECT: u32 = 2;
 /// If the log has stalled for this long although the replica fails no echo, then reconnecting has not helped.
 /// The next record may be larger than any connection can carry, so the echoes become as large as the backlog.
 const LONG_ECHOES_FROM_MS: u64 = 5000;
-/// A replica that has made no progress at all for this long is blamed even if the path to a third machine is
-/// slow. A traffic limit on the master's machine would have let something through.
+/// A replica that has received none of the log for this long is blamed even if it confirms no fault, or if
+/// the path to a third machine is slow. A traffic limit on the master's machine would have let something
+/// through.
 const DEAD_PATH_MS: u64 = 10_000;
-/// After the log has stalled for this long, it no longer competes with an echo to the replica. A traffic
-/// limit on the master's machine has had time to recover.
-const IDLE_PATH_MS: u64 = 1500;
 /// A voter that was heard within this time is running.
 const RUNNING_HEARD_MS: u64 = 1000;
 /// Echoes are sent while writes have waited at least this long for all replicas lately.
@@ -141,6 +139,7 @@ impl Cluster {
             is_full: link_load.has_filled_link(now_ms),
             awaits_replica: has_echoes && self.only_replica().is_some() && are_replicas_slow(delays),
             is_unreliable: echoes.is_link_unreliable(now_ms),
+            has_pauses: self.stalls.are_frequent(now_ms),
         }
     }
 
@@ -169,23 +168,31 @@ impl Cluster {
     pub(super) fn on_replica_echo_done(&mut self, now_ms: u64, done: &Done) {
         let outcome = if let Done::Echoed(outcome) = done { *outcome } else { EchoOutcome::Refused };
         self.diagnosis.replica_echoes.note_refusal(now_ms, outcome);
-        if outcome == EchoOutcome::Lost && self.may_own_traffic_limit_explain_loss(now_ms) {
-            self.diagnosis.replica_echoes.end_without_verdict();
-        } else {
-            self.diagnosis.replica_echoes.end(now_ms, outcome);
+        match outcome {
+            EchoOutcome::Lost if self.may_own_machine_explain_loss(now_ms) => {
+                self.diagnosis.replica_echoes.end_without_verdict();
+            }
+            EchoOutcome::NotReady => self.diagnosis.replica_echoes.end(now_ms, EchoOutcome::Lost),
+            _ => self.diagnosis.replica_echoes.end(now_ms, outcome),
         }
     }
 
-    /// Whether an echo to the only replica may have been lost because this node's other traffic uses up a
-    /// limit on this node's machine.
-    fn may_own_traffic_limit_explain_loss(&self, now_ms: u64) -> bool {
-        let Some(replica) = self.only_replica() else { return false };
-        let Diagnosis { delays, link_load, .. } = &self.diagnosis;
-        let report = self.positions_if_healthy(now_ms, replica);
-        let confirms_fault = report.is_some_and(|report| report.stalls || report.link.is_unreliable);
-        // Replies to clients on the replica's machine use the same path, even while the log stands still.
-        let idle_after_ms = if link_load.is_heavy(now_ms) { FULL_LINK_STALL_MS_MAX } else { IDLE_PATH_MS };
-        !confirms_fault && delays.all_stalled_ms() < idle_after_ms
+    /// Whether this node's machine may have lost an echo to the only replica, for example because the log
+    /// uses up a limit on the traffic to that destination.
+    fn may_own_machine_explain_loss(&self, now_ms: u64) -> bool {
+        self.only_replica().is_some_and(|replica| {
+            let report = self.positions_if_healthy(now_ms, replica);
+            let confirms_fault = report.is_some_and(|it| it.link.has_pauses || it.link.is_unreliable);
+            !confirms_fault && !self.is_path_dead(replica)
+        })
+    }
+
+    fn is_path_dead(&self, replica: NodeId) -> bool {
+        self.diagnosis
+            .delays
+            .replicas
+            .iter()
+            .any(|delay| delay.node == replica && delay.idle_ms > DEAD_PATH_MS)
     }
 
     /// Whether a slow replica is waiting for the log, and receives large messages on new connections.
@@ -247,11 +254,14 @@ impl Cluster {
             && echoes.have_passed_unlike(replica_echoes, now_ms, 1)
             && echoes.may_test_rate(replica_echoes, now_ms);
         let fetches = if is_rate_test { RATE_TEST_FETCHES } else { self.fetches_of_next_echo(now_ms) };
+        let purpose = if self.is_awaited_by_master(now_ms) {
+            EchoPurpose::OwnInboundLink
+        } else {
+            EchoPurpose::OwnLink
+        };
         let table = &self.table;
         let usual_ms = |voter| table.get(voter).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
-        if let Some(echo) =
-            self.diagnosis.echoes.begin(now_ms, partners, EchoPurpose::OwnLink, fetches, usual_ms)
-        {
+        if let Some(echo) = self.diagnosis.echoes.begin(now_ms, partners, purpose, fetches, usual_ms) {
             if is_rate_test {
                 self.diagnosis.echoes.mark_as_rate_test();
             }
@@ -358,8 +368,7 @@ impl Cluster {
         }
         let Diagnosis { echoes, replica_echoes, .. } = &self.diagnosis;
         let delay = self.diagnosis.delays.replicas.iter().find(|delay| delay.node == replica);
-        let is_path_dead = delay.is_some_and(|delay| delay.stalled_ms > DEAD_PATH_MS);
-        let is_no_traffic_limit = echoes.is_rate_high(now_ms) || is_path_dead;
+        let is_no_traffic_limit = echoes.is_rate_high(now_ms) || self.is_path_dead(replica);
         let is_worse_than_third_machine = replica_echoes.do_fail(now_ms)
             && is_no_traffic_limit
             && !self.is_behind_full_link(now_ms, replica);
@@ -369,7 +378,8 @@ impl Cluster {
                 && echoes.have_passed_unlike(replica_echoes, now_ms, count)
         };
         let holds_writes_up = self.are_waits_caused_outside(now_ms, delay.map_or(0, |delay| delay.waited_ms));
-        let admits_stalls = report.is_some_and(|report| report.stalls) && !echoes.is_link_unreliable(now_ms);
+        let admits_stalls =
+            report.is_some_and(|report| report.link.has_pauses) && !echoes.is_link_unreliable(now_ms);
         let is_accused_of_waits = do_echoes_accuse(ECHOES_FOR_RELAPSES);
         if holds_writes_up && (admits_stalls || is_accused_of_waits) {
             return Blame::Chronic;

@@ -34,6 +34,7 @@ fn delay_replicas(w: &mut World, stalled_ms: u64, waited_ms: u64) {
     let delays = replicas.into_iter().map(|node| ReplicaDelay {
         node,
         stalled_ms,
+        idle_ms: stalled_ms,
         waited_ms,
         waited_with_backlog_ms: waited_ms,
         has_connection_degraded: stalled_ms > 0,
@@ -82,7 +83,7 @@ fn a_replica_that_passes_its_own_echoes_is_asked_to_reconnect_instead_of_being_b
     assert_eq!(w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit), Some(Culprit::Connection));
 
     w.nodes.get_mut(&node_id(4)).unwrap().loses_large_packets = true;
-    assert!(w.run_until(2000, |w| blame_of_replica_4(w) == Blame::Chronic).is_some());
+    assert!(w.run_until(6000, |w| blame_of_replica_4(w) == Blame::Chronic).is_some());
 }
 
 #[test]
@@ -107,7 +108,7 @@ fn long_echoes_show_at_which_end_no_connection_carries_a_large_record() {
         delay_replicas(&mut w, 4000, 0);
         w.run(3000);
         assert_eq!((w.master_of(1, 2), blame_of_replica_4(&w)), (1, Blame::Unproven));
-        delay_replicas(&mut w, 6000, 0);
+        delay_replicas(&mut w, if sick == 1 { 6000 } else { 11_000 }, 0);
         w.run_until(5000, |w| w.master_of(1, 2) != 1 || blame_of_replica_4(w) != Blame::Unproven);
         assert_eq!((w.master_of(1, 2), blame_of_replica_4(&w)), (master, blame));
     }
@@ -129,16 +130,34 @@ fn a_master_that_limits_the_traffic_to_each_destination_does_not_blame_its_repli
 }
 
 #[test]
-fn while_the_log_advances_only_a_replica_that_confirms_its_fault_is_blamed() {
+fn a_replica_that_still_receives_the_log_is_blamed_only_if_it_confirms_its_fault() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
-    // Only the echoes from the master to the replica fail, as under a generous limit for each destination.
-    hold_up_replica_4(&mut w);
-    delay_replicas(&mut w, 1300, 12_000);
+    w.nodes.get_mut(&node_id(1)).unwrap().loses_echoes_to_replica = true;
+    // A large record arrives slowly.
+    delay_replicas(&mut w, 15_000, 12_000);
+    w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas[0].idle_ms = 3000;
     assert_eq!(w.run_until(45_000, |w| blame_of_replica_4(w) != Blame::Unproven), None);
     let culprit = w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit);
     assert_eq!(culprit, Some(Culprit::PathToReplica(node_id(4))));
     break_link_of_replica_4(&mut w);
     assert!(w.run_until(10_000, |w| blame_of_replica_4(w) == Blame::Chronic).is_some());
+}
+
+#[test]
+fn a_former_master_is_not_blamed_for_a_fault_of_its_link_that_has_healed() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    break_link_of_master(&mut w);
+    delay_replicas(&mut w, 3000, 0);
+    assert!(w.run_until(5000, |w| w.master_of(1, 2) == 4).is_some());
+    let former = w.nodes.get_mut(&node_id(1)).unwrap();
+    former.loses_large_packets = false;
+    let delay = former.delays.replicas.remove(0);
+    w.run(30_000);
+    let master = w.nodes.get_mut(&node_id(4)).unwrap();
+    master.loses_echoes_to_replica = true;
+    master.delays.replicas = std::vec![ReplicaDelay { node: node_id(1), waited_ms: 12_000, ..delay }];
+    let is_blamed = |w: &World| w.nodes[&node_id(4)].verdicts[&node_id(1)].blame != Blame::Unproven;
+    assert_eq!(w.run_until(20_000, is_blamed), None);
 }
 
 #[test]

@@ -6,7 +6,8 @@
 //!
 //! A request to fetch consists of its kind and the number of fetches, one byte each. A replica sends three
 //! empty messages in return: when it is ready for more of the log, when it has connected, and when it has
-//! fetched everything. A voter sends only the last of them.
+//! fetched everything. A voter sends only the last of them. A replica that is not ready sends one byte
+//! instead.
 
 use std::net::SocketAddr;
 
@@ -29,6 +30,8 @@ const SEND_BODY: u8 = 3;
 const FETCH_AS_REPLICA: u8 = 4;
 /// Like [`FETCH_FROM_ME`], for [`EchoPurpose::Reconnect`].
 const FETCH_AND_RECONNECT: u8 = 5;
+/// The answer of a replica that waits for its own disk or process.
+const NOT_READY: u8 = 6;
 /// The body of a two-way echo, which the other node sends back whole. It is longer than an Ethernet jumbo
 /// frame.
 static TWO_WAY_BODY: [u8; 10 << 10] = [TWO_WAY; 10 << 10];
@@ -44,17 +47,25 @@ const _: () = assert!(BODY.len() as u64 == FETCH_BYTES);
 /// other messages nor delays them.
 pub async fn send(me: &Identity, address: SocketAddr, echo: Echo) -> EchoOutcome {
     let kind = match echo.purpose {
-        EchoPurpose::OwnLink => return send_to_voter(me, address, echo).await,
+        EchoPurpose::OwnLink => {
+            return send_to_voter(me, address, echo, &[FETCH_FROM_ME, echo.fetches]).await;
+        }
+        EchoPurpose::OwnInboundLink => return send_to_voter(me, address, echo, &[SEND_BODY]).await,
         EchoPurpose::Replica => FETCH_AS_REPLICA,
         EchoPurpose::Reconnect => FETCH_AND_RECONNECT,
     };
     let asking = async {
         let (mut connection, _) = connect(me, address, FrameKind::Echo, Some(echo.to)).await.ok()?;
-        is_answered(&mut connection, &[kind, echo.fetches]).await.then_some(connection)
+        connection.writer.send(&[kind, echo.fetches]).await.ok()?;
+        let answer = connection.reader.next().await.ok()??;
+        Some((connection, answer))
     };
-    let Some(Some(mut connection)) = platform::within_ms(echo.accept_ms, asking).await else {
+    let Some(Some((mut connection, answer))) = platform::within_ms(echo.accept_ms, asking).await else {
         return EchoOutcome::Lost;
     };
+    if answer[..] == [NOT_READY] {
+        return EchoOutcome::NotReady;
+    }
     if platform::within_ms(echo.timeout_ms, has_answer(&mut connection)).await != Some(true) {
         return EchoOutcome::Refused;
     }
@@ -62,18 +73,14 @@ pub async fn send(me: &Identity, address: SocketAddr, echo: Echo) -> EchoOutcome
     if has_fetched { EchoOutcome::Answered } else { EchoOutcome::Lost }
 }
 
-async fn send_to_voter(me: &Identity, address: SocketAddr, echo: Echo) -> EchoOutcome {
+async fn send_to_voter(me: &Identity, address: SocketAddr, echo: Echo, request: &[u8]) -> EchoOutcome {
     let exchange = async {
         let mut connection = match connect(me, address, FrameKind::Echo, Some(echo.to)).await {
             Ok((connection, _)) => connection,
             Err(error) if error.is_final() => return EchoOutcome::Refused,
             Err(_) => return EchoOutcome::Lost,
         };
-        if is_answered(&mut connection, &[FETCH_FROM_ME, echo.fetches]).await {
-            EchoOutcome::Answered
-        } else {
-            EchoOutcome::Lost
-        }
+        if is_answered(&mut connection, request).await { EchoOutcome::Answered } else { EchoOutcome::Lost }
     };
     platform::within_ms(echo.timeout_ms, exchange).await.unwrap_or(EchoOutcome::Lost)
 }
@@ -114,7 +121,9 @@ pub async fn answer<IsReady: Future<Output = bool>>(
         };
         let reports_steps = purpose != EchoPurpose::OwnLink;
         if reports_steps {
-            is_ready(purpose).await.then_some(())?;
+            if !is_ready(purpose).await {
+                return connection.writer.send(&[NOT_READY]).await.ok();
+            }
             connection.writer.send(&[]).await.ok()?;
         }
         let connecting = connect(&me, peer_address?, FrameKind::Echo, Some(peer));

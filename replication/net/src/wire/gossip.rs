@@ -67,6 +67,7 @@ struct LinkReportDef {
     is_full: bool,
     awaits_replica: bool,
     is_unreliable: bool,
+    has_pauses: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -355,7 +356,8 @@ mod tests {
     /// A header with all the fields that may be left out.
     fn whole_header() -> Header {
         let header = header_with_clocks();
-        let link = LinkReport { is_full: true, awaits_replica: false, is_unreliable: true };
+        let link =
+            LinkReport { is_full: true, awaits_replica: false, is_unreliable: true, has_pauses: false };
         Header { positions: header.positions.map(|at| LogReport { link, ..at }), ..header }
     }
 

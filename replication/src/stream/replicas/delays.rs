@@ -22,6 +22,9 @@ impl Replicas {
         self.change(node, connection, |replica| {
             replica.heard_ms = platform::now_ms();
             replica.pace.on_ack(Lsn::ZERO, replica.heard_ms);
+            if received > replica.progress.written {
+                replica.note_piece_received(replica.heard_ms);
+            }
             if !is_behind_another {
                 replica.pace.on_piece_received(replica.progress.written..received, replica.heard_ms);
             }
@@ -51,6 +54,7 @@ impl Replicas {
             } else {
                 0
             },
+            idle_ms: if replica.is_stalled(now_ms, state.slow_wait_ms) { replica.idle_ms(now_ms) } else { 0 },
             waited_ms: replica.delays.waits.total_ms(now_ms),
             waited_with_backlog_ms: replica.delays.waits_with_backlog.total_ms(now_ms),
             owed_bytes: end.since(replica.progress.written.min(end)),

@@ -39,6 +39,8 @@ pub(super) struct Delays {
     /// The furthest position that the replica has acknowledged, and when it did so.
     furthest_lsn: Lsn,
     advanced_ms: u64,
+    /// When the replica last reported that a piece of a large group of records has arrived.
+    received_piece_ms: u64,
     /// The replica's slow acknowledgements. For a shard's only replica, they count only if writes have waited
     /// for them.
     pub waits: Pauses,
@@ -140,6 +142,19 @@ impl Replica {
         if self.delays.interrupted_groups < 2 {
             self.pace.on_send_piece(piece, now_ms);
         }
+    }
+
+    /// Notes that a piece of a large group of records has arrived. As in [`Self::on_send_piece`], that is no
+    /// progress if the group is being sent again and again.
+    pub fn note_piece_received(&mut self, now_ms: u64) {
+        if self.delays.interrupted_groups < 2 {
+            self.delays.received_piece_ms = now_ms;
+        }
+    }
+
+    /// For how long the replica has had unacknowledged log without receiving any of it, in ms.
+    pub fn idle_ms(&self, now_ms: u64) -> u64 {
+        self.stalled_ms(now_ms).min(now_ms.saturating_sub(self.delays.received_piece_ms))
     }
 
     /// Accounts for the time that writes wait because a large group of records is being sent before them.
@@ -261,6 +276,14 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replica_that_receives_pieces_of_a_large_group_is_stalled_but_not_idle() {
+        let mut replica = Replica { stage: Stage::Streaming, ..Replica::away(0) };
+        replica.begin_to_owe(Lsn(1), 10_000);
+        replica.note_piece_received(21_000);
+        assert_eq!((replica.stalled_ms(22_000), replica.idle_ms(22_000)), (12_000, 1000));
+    }
 
     #[test]
     fn the_only_replica_is_put_on_probation_when_a_second_stall_makes_it_leave_the_set() {

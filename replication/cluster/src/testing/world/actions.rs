@@ -90,13 +90,17 @@ impl World {
                 Done::Echoed(EchoOutcome::Refused)
             }
             Work::Echo(echo) => {
+                let is_to_replica = matches!(echo.purpose, EchoPurpose::Replica | EchoPurpose::Reconnect);
                 let passes = self.is_up(echo.to)
                     && self.connected(id, echo.to)
                     && !self.nodes[&id].loses_large_packets
                     && !self.nodes[&echo.to].loses_large_packets
                     && (echo.fetches == 1
                         || [id, echo.to].iter().all(|end| !self.nodes[end].loses_long_echoes))
-                    && (echo.purpose == EchoPurpose::OwnLink || !self.nodes[&echo.to].is_held_up);
+                    && !(is_to_replica && self.nodes[&id].loses_echoes_to_replica);
+                if passes && is_to_replica && self.nodes[&echo.to].is_held_up {
+                    return Done::Echoed(EchoOutcome::NotReady);
+                }
                 if passes && echo.purpose == EchoPurpose::Reconnect {
                     self.nodes.get_mut(&echo.to).unwrap().reconnects += 1;
                 }

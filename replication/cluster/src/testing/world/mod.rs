@@ -53,6 +53,8 @@ pub struct Node {
     pub loses_large_packets: bool,
     /// As a replica, it waits for its own disk or process instead of for the log.
     pub is_held_up: bool,
+    /// As a master, it loses the echoes to its replica and no others, as under a limit for each destination.
+    pub loses_echoes_to_replica: bool,
     /// How often its master has asked it to reconnect.
     pub reconnects: u32,
     /// As a replica, it answers its master's echoes, but cannot connect to its master.
@@ -217,6 +219,7 @@ impl World {
             stalled: false,
             loses_large_packets: false,
             is_held_up: false,
+            loses_echoes_to_replica: false,
             reconnects: 0,
             cannot_connect_back: false,
             fills_link: false,
