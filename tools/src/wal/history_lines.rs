@@ -171,6 +171,11 @@ impl Moves {
                     .filter(|it| it.target == Some(target) && it.was_under_way_at(began_ms))
                     .min_by_key(|it| it.began_ms.abs_diff(began_ms))
                     .filter(|it| it.ended_ms.is_some() || it.changes.len() as u64 >= repeated.count);
+                // No client has seen the copy of a move that was cancelled, or that ends after the time
+                // shown. It is not known either which of the clients' changes it includes.
+                if departure.is_some_and(|it| it.ended_ms.is_some() && !it.has_left) {
+                    continue;
+                }
                 let first_missing = departure.and_then(|it| it.first_change_after_copy(repeated.count));
                 lines.append(value, |own| first_missing.map_or(own, |change| own.before(change).min(own)));
                 match departure {

@@ -466,10 +466,11 @@ fn a_history_never_goes_back_to_an_older_value_during_a_move() {
     append(&target, "foo", 3, MIGRATION, &[Mutation::FlushSlot, restore(b"\x01\x00first")]);
     append(&target, "foo", 5, MIGRATION, &[restore(b"\x01\x00second")]);
     append(&source, "foo", 6, MOVED_AWAY, &[Mutation::FlushSlot, SYSTEM, delete(MOVING)]);
-    for until in ["--until=2023-11-14T22:13:24Z", "--until=2023-11-15"] {
+    for (until, has_copy) in [("--until=2023-11-14T22:13:24Z", false), ("--until=2023-11-15", true)] {
         let text = output(&["history", "foo", folder.path().to_str().unwrap(), SINCE, until]);
-        let (_, after_copy) = text.split_once(r#""first""#).unwrap();
-        assert!(after_copy.contains("second") && text.matches("second").count() == 1, "{text}");
+        let (before, after) = text.split_once("second").unwrap();
+        assert_eq!(before.contains("first"), has_copy, "{text}");
+        assert!(!after.contains(r#""first""#) && !after.contains("second"), "{text}");
     }
 }
 
