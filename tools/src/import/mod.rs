@@ -289,7 +289,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     match is_from_cluster.then(|| Masters::ask(from, from_login)) {
         Some(Ok(now)) if have_slots_moved(sources.members.as_deref(), now.members.as_deref()) => problems
             .push(format!(
-                "slots of {from} have moved during the copy, so keys may be missing. Run the import again"
+                "slots of {from} have changed owners during the copy, so keys may be missing. Run the import again"
             )),
         Some(Err(error)) => problems.push(format!(
             "cannot check whether slots have moved during the copy ({error:#}). Run the import again"
@@ -348,12 +348,20 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
 
 /// Whether a shard has other slots now than before. A failover does not count.
 fn have_slots_moved(before: Option<&[NodeLine]>, now: Option<&[NodeLine]>) -> bool {
-    let before = before.unwrap_or_default();
-    now.unwrap_or_default().iter().filter(|line| !line.slots.is_empty()).any(|owner| {
-        let earlier = before.iter().find(|line| line.id == owner.id);
-        let master = earlier.map(|line| line.master.as_ref().unwrap_or(&line.id));
-        !before.iter().any(|line| Some(&line.id) == master && line.slot_numbers() == owner.slot_numbers())
-    })
+    let [before, now] = [before, now].map(Option::unwrap_or_default);
+    // A node that has been removed from its cluster knows no owners at all.
+    let count = |lines: &[NodeLine]| lines.iter().map(|line| line.slot_numbers().len()).sum::<usize>();
+    count(before) != count(now)
+        || now.iter().filter(|line| !line.slots.is_empty()).any(|owner| {
+            let earlier = before.iter().find(|line| line.id == owner.id);
+            let master = earlier.map(|line| line.master.as_ref().unwrap_or(&line.id));
+            // A master gets a new epoch with each slot that it receives, also with one that has come back.
+            let has_received = earlier.is_some_and(|line| line.master.is_none() && line.epoch != owner.epoch);
+            has_received
+                || !before
+                    .iter()
+                    .any(|line| Some(&line.id) == master && line.slot_numbers() == owner.slot_numbers())
+        })
 }
 
 /// Raises the target's fencing tokens above the source's, and returns whether that has succeeded. A failure
@@ -408,5 +416,7 @@ mod tests {
         assert!(!has_moved([master("replica", "0-99"), master("b", "100-16383")]));
         assert!(has_moved([master("a", "0-100"), master("b", "101-16383")]));
         assert!(has_moved([master("new", "0-99"), master("b", "100-16383")]));
+        assert!(has_moved([NodeLine { epoch: "9".into(), ..master("a", "0-99") }, master("b", "100-16383")]));
+        assert!(have_slots_moved(Some(&before), Some(&[NodeLine::default()])), "the asked node was removed");
     }
 }
