@@ -8,13 +8,14 @@ use super::report::{Node, Problem};
 /// The settings that are compared between nodes. A failover to a replica with another value of one of them
 /// can lose data, refuse requests, or admit unauthorized clients. `write-ack`, the databases and the archive
 /// have checks of their own.
-pub const COMPARED: [&str; 21] = [
+pub const COMPARED: [&str; 22] = [
     "at-least-once-keys",
     "at-least-once-confirm-time",
     "maxmemory",
     "maxmemory-policy",
     "appendfsync",
     "min-replicas-to-write",
+    "min-replicas-max-lag",
     "unclean-failover",
     "cluster-preferred-zone",
     "notify-keyspace-events",

@@ -100,9 +100,12 @@ pub struct Node {
 }
 
 impl Node {
-    /// The node's `min-replicas-to-write`, if it has reported its settings.
+    /// The node's `min-replicas-to-write`, if it has reported its settings. As in Redis,
+    /// `min-replicas-max-lag 0` switches that requirement off.
     pub fn required_replicas(&self) -> Option<usize> {
-        self.stats.as_ref()?.safety.settings.get("min-replicas-to-write")?.parse().ok()
+        let settings = &self.stats.as_ref()?.safety.settings;
+        let is_off = settings.get("min-replicas-max-lag").is_some_and(|lag| lag == "0");
+        if is_off { Some(0) } else { settings.get("min-replicas-to-write")?.parse().ok() }
     }
 }
 

@@ -113,12 +113,17 @@ fn check_new_shard(cluster: &NamedNode, master: &str, replicas: &[String]) -> Re
     let lines = cluster.connect()?.cluster_nodes()?;
     let mut ids = BTreeSet::new();
     for address in replicas.iter().map(String::as_str).chain([master]) {
-        let known = NodeClient::at(address, &cluster.login)
-            .and_then(|mut node| node.cluster_nodes())
+        let mut node = NodeClient::at(address, &cluster.login)
             .context("every node of the new shard must be running. Nothing was changed")?;
+        ensure!(
+            node.replica_set()?.is_none(),
+            "{address} is configured for a replica set. Nothing was changed"
+        );
+        let known = node.cluster_nodes()?;
         let own = known.iter().find(|line| line.has("myself")).context("a node does not list itself")?;
         ensure!(ids.insert(own.id.clone()), "{address} is named twice. Nothing was changed");
-        let is_in_use = known.iter().any(|line| !line.slots.is_empty());
+        let is_in_use = known.iter().any(|line| !line.slots.is_empty())
+            && (known.len() > 1 || node.call::<u64>(&["DBSIZE"])? > 0);
         ensure!(
             !is_in_use || known.iter().any(|line| lines.iter().any(|member| member.id == line.id)),
             "{address} belongs to another cluster. Nothing was changed"

@@ -61,7 +61,8 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     }
     if *shard {
         let addresses = Vec::from_iter(members_of(&lines, master_of(&lines, node)?).map(NodeLine::address));
-        check_what_remains(&mut task, |member| addresses.contains(&member.address))?;
+        let ids = Vec::from_iter(members_of(&lines, master_of(&lines, node)?).map(|line| &line.id));
+        check_what_remains(&mut task, |member| ids.contains(&&member.id))?;
         task.run(|task| remove_shard(task, node, *copies))?;
         return task.run(|task| remove_replacements(task, &addresses));
     }

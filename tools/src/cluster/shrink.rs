@@ -95,9 +95,14 @@ fn staying<'s>(survey: &'s Survey, addresses: &[String]) -> Result<Vec<&'s Node>
         ensure!(staying.iter().all(|other| other.id != *id), "{address} is named twice");
         staying.push(node);
     }
+    let copies = staying.iter().filter(|node| node.is_copy).count();
     ensure!(
-        staying.len() >= 3 && staying.iter().filter(|node| node.is_copy).count() >= 2,
+        staying.len() >= 3 && copies >= 2,
         "a failover needs three members, two of them with data: keep at least that many"
+    );
+    ensure!(
+        staying.iter().all(|node| !node.is_copy || node.required_replicas() < Some(copies)),
+        "the master would then reject writes, because of min-replicas-to-write. Keep more members, or lower that setting"
     );
     Ok(staying)
 }
