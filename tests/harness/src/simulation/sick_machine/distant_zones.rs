@@ -44,7 +44,9 @@ impl Simulation {
         let began = self.now();
         let changes_before = self.count_master_changes();
         self.run_for(WATCHED_FOR);
-        let slow_percent = writers.light.iter().map(|writer| writer.slow_percent(began, self.now())).max();
+        // A replica set's second writer is forwarded from another region, so distance alone makes it slow.
+        let direct = writers.light.iter().take(self.shards().len());
+        let slow_percent = direct.map(|writer| writer.slow_percent(began, self.now())).max();
         if slow_percent > Some(SLOW_PERCENT_MAX) {
             return Err(format!("{}: writes were slow {slow_percent:?} % of the time", Finding::WritesHang));
         }
