@@ -146,7 +146,7 @@ impl Plan {
     pub(super) fn for_cluster(cluster: &NamedNode, goal: Goal<'_>) -> Result<Self> {
         let lines = cluster.connect()?.cluster_nodes()?;
         let masters = masters(&lines, goal)?;
-        masters.iter().try_for_each(|master| check_answers(&lines, &master.node))?;
+        masters.iter().try_for_each(|master| check_answers(&lines, &master.node, &cluster.login))?;
         let sizes = measure(&masters, &cluster.login)?;
         Ok(Self::new(masters, sizes))
     }

@@ -81,7 +81,7 @@ pub(super) fn drain_shard(task: &mut Task<'_>, member: &str, copies: CopiesOptio
     wait_for_migrations(task)?;
     let lines = task.lines()?;
     let master = task.leaving_master(&lines, member)?;
-    check_answers(&lines, master)?;
+    check_answers(&lines, master, &task.cluster.login)?;
     // A plan would also even out the other masters, which nobody has asked for if this one is empty already.
     let plan = (!master.slots.is_empty()).then(|| Plan::for_cluster(&task.cluster, Goal::Drain(&master.id)));
     let plan = plan.transpose()?;

@@ -10,8 +10,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_ids::{Cause, frozen_texts};
 
 use crate::client::errors::Failure;
+use crate::client::login::Login;
 use crate::client::named_node::NamedNode;
-use crate::client::nodes::NodeLine;
+use crate::client::nodes::{NodeClient, NodeLine};
 use crate::client::retry::passes;
 
 /// How long a command retries without making progress.
@@ -216,15 +217,20 @@ pub(super) fn check_no_takeover(lines: &[NodeLine], master: &NodeLine) -> Result
     Ok(())
 }
 
-/// Fails unless the other nodes hear from this master.
-pub(super) fn check_answers(lines: &[NodeLine], master: &NodeLine) -> Result<()> {
+/// Fails unless the other nodes hear from this master. The failure is a [`Setback`] if the master answers
+/// this program, because the other nodes need a moment to notice that a master has restarted.
+pub(super) fn check_answers(lines: &[NodeLine], master: &NodeLine, login: &Login) -> Result<()> {
     check_no_takeover(lines, master)?;
-    ensure!(
-        !master.has("fail") && !master.has("fail?"),
-        "{} does not answer the other nodes. `holdfast status` says what to do",
-        master.address()
-    );
-    Ok(())
+    if !master.has("fail") && !master.has("fail?") {
+        return Ok(());
+    }
+    let address = master.address();
+    let text = format!("{address} does not answer the other nodes. `holdfast status` says what to do");
+    let id = NodeClient::at(&address, login).and_then(|mut node| node.call::<String>(&["CLUSTER", "MYID"]));
+    if id.is_ok_and(|id| id == master.id) {
+        bail!(Setback::Changing(text));
+    }
+    bail!(text)
 }
 
 #[cfg(test)]
