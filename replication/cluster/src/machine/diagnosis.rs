@@ -187,11 +187,12 @@ impl Cluster {
         })
     }
 
-    /// Whether nothing gets through to the replica. That is clear sooner if its pings are lost as well.
     fn is_path_dead(&self, replica: NodeId) -> bool {
-        let is_heard = self.table.health(replica) == Health::Fine;
-        let limit_ms = if is_heard { DEAD_PATH_MS } else { DEAD_PATH_MS.min(self.node_timeout_ms()) };
-        self.diagnosis.delays.replicas.iter().any(|delay| delay.node == replica && delay.idle_ms > limit_ms)
+        self.diagnosis
+            .delays
+            .replicas
+            .iter()
+            .any(|delay| delay.node == replica && delay.idle_ms > DEAD_PATH_MS)
     }
 
     /// Whether a slow replica is waiting for the log, and receives large messages on new connections.

@@ -144,15 +144,6 @@ fn a_replica_that_still_receives_the_log_is_blamed_only_if_it_confirms_its_fault
 }
 
 #[test]
-fn a_replica_that_only_its_master_cannot_reach_is_blamed_after_a_node_timeout() {
-    let mut w = on_three_machines(1, FormatLevel::ECHOES);
-    w.cut_one_way(1, 4, true);
-    w.cut_one_way(4, 1, true);
-    delay_replicas(&mut w, TIMEOUT_MS + 100, 0);
-    assert!(w.run_until(TIMEOUT_MS + 3000, |w| blame_of_replica_4(w) == Blame::Proven).is_some());
-}
-
-#[test]
 fn a_former_master_is_not_blamed_for_a_fault_of_its_link_that_has_healed() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     break_link_of_master(&mut w);
