@@ -64,8 +64,10 @@ pub struct LinkReport {
     /// The node's replies or full copies have recently saturated its machine's link, which delays all nodes
     /// on that machine.
     pub is_full: bool,
-    /// The node is a master whose writes wait for its only replica. That replica then tests its own link.
-    pub awaits_replica: bool,
+    /// Set while the node is a master whose writes wait for its only replica. That replica then tests its own
+    /// link with a third machine. The value is the usual round trip from there to that machine by way of the
+    /// master, in ms. A replica that has started on a link that was slow already knows no such reference.
+    pub detour_round_trip_ms: Option<u64>,
     /// Several of the node's tests of its link with a third machine have failed lately.
     pub is_unreliable: bool,
     /// The node's process or disk has often paused lately. Unlike [`LogReport::stalls`], this does not

@@ -106,7 +106,7 @@ impl Cluster {
             self.send_replica_echo(now_ms, fetches, out);
         }
         let echoes = &self.diagnosis.echoes;
-        if echoes.is_due(now_ms, are_replicas_slow || self.is_awaited_by_master(now_ms))
+        if echoes.is_due(now_ms, are_replicas_slow || self.round_trip_limit_ms(now_ms).is_some())
             || echoes.is_due_while_alone(now_ms) && self.is_alone_beside_healthy_replica()
         {
             self.send_echo(now_ms, &self.healthy_echo_voters(), out);
@@ -125,19 +125,31 @@ impl Cluster {
         own.members().find(|member| *member != self.me).filter(|_| own.replicas.len() == 1)
     }
 
-    /// Whether this node is its shard's only replica, and its master reports that writes wait for it.
-    fn is_awaited_by_master(&self, now_ms: u64) -> bool {
-        let report = self.only_other_member().and_then(|other| self.positions_if_healthy(now_ms, other));
-        self.only_replica().is_none() && report.is_some_and(|report| report.link.awaits_replica)
+    /// If this node is its shard's only replica, and its master reports that writes wait for it: the longest
+    /// round trip to a third machine that counts as usual.
+    fn round_trip_limit_ms(&self, now_ms: u64) -> Option<u64> {
+        let master = self.only_other_member().filter(|_| self.only_replica().is_none())?;
+        self.positions_if_healthy(now_ms, master)?.link.detour_round_trip_ms
+    }
+
+    fn usual_round_trip_ms(&self, node: NodeId) -> u64 {
+        self.table.get(node).and_then(|peer| peer.round_trip.ms()).unwrap_or(0)
+    }
+
+    /// The replica's distance from a voter is not known here, but the way through this node is no shorter.
+    fn detour_round_trip_ms(&self, replica: NodeId) -> u64 {
+        let to_voter_ms = self.echo_voters().into_iter().map(|voter| self.usual_round_trip_ms(voter)).max();
+        self.usual_round_trip_ms(replica) + to_voter_ms.unwrap_or(0)
     }
 
     /// What this node tells the other nodes about its link.
     pub(super) fn link_report(&self, now_ms: u64) -> LinkReport {
         let Diagnosis { delays, echoes, link_load, .. } = &self.diagnosis;
         let has_echoes = self.registry.format_level >= FormatLevel::ECHOES;
+        let awaited = self.only_replica().filter(|_| has_echoes && are_replicas_slow(delays));
         LinkReport {
             is_full: link_load.has_filled_link(now_ms),
-            awaits_replica: has_echoes && self.only_replica().is_some() && are_replicas_slow(delays),
+            detour_round_trip_ms: awaited.map(|replica| self.detour_round_trip_ms(replica)),
             is_unreliable: echoes.is_link_unreliable(now_ms),
             has_pauses: self.stalls.are_frequent(now_ms),
         }
@@ -153,10 +165,8 @@ impl Cluster {
         } else {
             EchoPurpose::Replica
         };
-        let usual_ms_of = |node| self.table.get(node).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
-        let usual_ms = usual_ms_of(replica);
-        // The replica's distance from a voter is not known here, but the way through this node is no shorter.
-        let to_voter_ms = usual_ms + self.echo_voters().into_iter().map(usual_ms_of).max().unwrap_or(0);
+        let usual_ms = self.usual_round_trip_ms(replica);
+        let to_voter_ms = self.detour_round_trip_ms(replica);
         if let Some(echo) =
             self.diagnosis.replica_echoes.begin(now_ms, &[replica], purpose, fetches, |_| usual_ms)
         {
@@ -254,13 +264,13 @@ impl Cluster {
             && echoes.have_passed_unlike(replica_echoes, now_ms, 1)
             && echoes.may_test_rate(replica_echoes, now_ms);
         let fetches = if is_rate_test { RATE_TEST_FETCHES } else { self.fetches_of_next_echo(now_ms) };
-        let purpose = if self.is_awaited_by_master(now_ms) {
-            EchoPurpose::OwnInboundLink
-        } else {
-            EchoPurpose::OwnLink
-        };
+        let limit_ms = self.round_trip_limit_ms(now_ms);
+        let purpose = if limit_ms.is_some() { EchoPurpose::OwnInboundLink } else { EchoPurpose::OwnLink };
         let table = &self.table;
-        let usual_ms = |voter| table.get(voter).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
+        let usual_ms = |voter| {
+            let measured_ms = table.get(voter).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
+            measured_ms.min(limit_ms.unwrap_or(u64::MAX))
+        };
         if let Some(echo) = self.diagnosis.echoes.begin(now_ms, partners, purpose, fetches, usual_ms) {
             if is_rate_test {
                 self.diagnosis.echoes.mark_as_rate_test();

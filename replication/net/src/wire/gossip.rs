@@ -65,7 +65,7 @@ fn is_usual(link: &LinkReport) -> bool {
 #[serde(remote = "LinkReport")]
 struct LinkReportDef {
     is_full: bool,
-    awaits_replica: bool,
+    detour_round_trip_ms: Option<u64>,
     is_unreliable: bool,
     has_pauses: bool,
 }
@@ -356,8 +356,12 @@ mod tests {
     /// A header with all the fields that may be left out.
     fn whole_header() -> Header {
         let header = header_with_clocks();
-        let link =
-            LinkReport { is_full: true, awaits_replica: false, is_unreliable: true, has_pauses: false };
+        let link = LinkReport {
+            is_full: true,
+            detour_round_trip_ms: Some(21),
+            is_unreliable: true,
+            has_pauses: false,
+        };
         Header { positions: header.positions.map(|at| LogReport { link, ..at }), ..header }
     }
 
