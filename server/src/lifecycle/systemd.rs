@@ -208,11 +208,15 @@ impl Watchdog {
                 self.last_busy = Some(("a long write of the log".to_owned(), now_ms()));
             }
             // The bus locks no slot, so no command can keep it from answering.
-            let finding = if bus_hangs(&node, interval / 2).await {
-                Finding::Hung("bus".to_owned())
-            } else {
-                self.look(interval / 2)
-            };
+            let asked_ms = now_ms();
+            let is_bus_late = bus_hangs(&node, interval / 2).await;
+            // The question takes longer than its timeout only if the whole process was paused meanwhile.
+            let longest = if is_bus_late { interval * 3 / 4 } else { interval / 2 };
+            if now_ms() - asked_ms > longest.as_millis() as u64 {
+                self.threads.iter().for_each(WatchedThread::start_anew);
+                continue;
+            }
+            let finding = if is_bus_late { Finding::Hung("bus".to_owned()) } else { self.look(interval / 2) };
             if finding != last {
                 finding.log();
             }
