@@ -32,6 +32,9 @@ fn a_new_cluster_survives_the_loss_of_a_zone_and_status_names_that_zone() {
         &["zone"],
     );
     assert_eq!(cluster.nodes[1].say("CONFIG SET cluster-preferred-zone b"), "OK");
+    // CONFIG SET changes one node only, and `status` reports a setting that differs within a shard.
+    wait_for_status(&["it has cluster-preferred-zone"]);
+    assert!(cluster.ask(1, &["CONFIG", "SET", "cluster-preferred-zone", ""]).is_ok());
 
     assert_eq!(cluster.nodes[5].say("CONFIG SET availability-zone d"), "OK");
     wait_for("the registry to have the new zone", TIMEOUT, || {

@@ -60,12 +60,12 @@ fn slots_keep_their_copies_unless_the_operator_accepts_fewer() {
 #[test]
 fn a_new_node_that_loses_its_disk_while_it_is_added_leaves_no_member_behind() {
     let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "lost-while-added", 0, &[]);
-    let nodes = ["a", "b", "c", "a", "b"].map(|machine| start_on(&mut cluster, machine));
-    let [first, first_replica, third_copy, new, new_replica] = &nodes;
+    let [first, first_replica, third_copy] = ["a", "b", "c"].map(|machine| start_on(&mut cluster, machine));
     let run = |line: &str| tool(&format!("cluster {line} --node {first}"));
     tool(&format!("cluster create {first} {first_replica}")).unwrap();
     run(&format!("add {third_copy} --replica")).unwrap();
     cluster.wait_for_three_voters();
+    let [new, new_replica] = ["a", "b"].map(|machine| start_on(&mut cluster, machine));
     run(&format!("add {new_replica}")).unwrap();
     let lost = cluster.id(4);
     cluster.kill9(4);
