@@ -144,6 +144,22 @@ fn a_replica_that_still_receives_the_log_is_blamed_only_if_it_confirms_its_fault
 }
 
 #[test]
+fn a_replica_that_restarts_on_a_slow_link_does_not_take_the_delay_for_its_distance() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    w.nodes.values_mut().for_each(|node| node.has_clock = true);
+    w.run(TIMEOUT_MS);
+    w.kill(4);
+    let replica = w.nodes.get_mut(&node_id(4)).unwrap();
+    replica.message_delay_ms = 150;
+    replica.fetch_ms = 900;
+    w.start(4);
+    w.run(TIMEOUT_MS);
+    w.nodes.get_mut(&node_id(1)).unwrap().loses_echoes_to_replica = true;
+    delay_replicas(&mut w, 0, 12_000);
+    assert!(w.run_until(15_000, |w| blame_of_replica_4(w) == Blame::Chronic).is_some());
+}
+
+#[test]
 fn a_former_master_is_not_blamed_for_a_fault_of_its_link_that_has_healed() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     break_link_of_master(&mut w);

@@ -67,6 +67,8 @@ pub struct Node {
     pub has_clock: bool,
     /// Each fetch of its own echoes takes this long.
     pub fetch_ms: u64,
+    /// Its messages take this much longer.
+    pub message_delay_ms: u64,
     /// Its old connections work, but its firewall refuses new ones.
     pub refuses_connections: bool,
     /// What its log stream reports at each tick.
@@ -226,6 +228,7 @@ impl World {
             loses_long_echoes: false,
             has_clock: false,
             fetch_ms: 0,
+            message_delay_ms: 0,
             refuses_connections: false,
             delays: CommitDelays::default(),
             verdicts: Verdicts::new(),
@@ -373,7 +376,8 @@ impl World {
         if [from, to].iter().any(|node| self.lossy.contains(node)) && self.rng.below(2) == 0 {
             return;
         }
-        self.deliver(Delivery::Message { to, message: Box::new(message) });
+        let delay_ms = self.nodes.get(&from).map_or(0, |node| node.message_delay_ms);
+        self.deliver_after(delay_ms, Delivery::Message { to, message: Box::new(message) });
     }
 
     fn deliver(&mut self, delivery: Delivery) {
