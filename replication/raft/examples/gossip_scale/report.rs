@@ -253,7 +253,7 @@ no lease or reports that the cluster is down. With the default `cluster-require-
 
 const ZONES_FOOT: &str = "
 *Pacing* (`replication/net/src/links/pacing.rs`) consists of the first three of these rules. The columns without pacing show their effect. The *essential*
-connections are those to the voters and to the members of the node's own shard.
+connections are those to the voters, those to the members of the node's own shard, and those from a voter to the masters.
 
 * **Established connections come first.** A node takes one step of one handshake at a time, and then processes the messages that have arrived.
 * **A node dials with at most 32 handshakes in progress**, besides the essential ones. A handshake that takes longer than 2 s no longer counts.
