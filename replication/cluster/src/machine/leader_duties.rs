@@ -357,8 +357,8 @@ impl Cluster {
     fn spread_voters(&mut self, now_ms: u64, out: &mut Outputs) {
         let is_due = now_ms.saturating_sub(self.voters_checked_ms) >= VOTERS_EVERY_MS
             || self.registry.voters.iter().any(|voter| !self.can_vote(now_ms, *voter));
-        // A node that gives up its vote in order to leave needs some time for that, or it would get the vote
-        // back.
+        // Postpone the next spreading while a running node gives up its vote. Otherwise a node that wants to
+        // leave the cluster would get its vote back before it has left.
         if self
             .registry
             .former_voters
