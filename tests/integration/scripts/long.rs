@@ -26,14 +26,16 @@ fn add_jobs(client: &mut Client, thousands: usize) {
 /// Starts a script, and waits until a worker other than its own says that it has run for `ms`.
 fn start(node: &Node, client: &mut Client, request: &[&str], ms: u64) {
     client.send(request).expect("sent");
-    wait_until("the script runs", || {
-        // The script's worker may take this connection just before the script.
-        let mut other = node.client();
-        other.set_timeout(std::time::Duration::from_secs(2));
-        let info = other.try_call(&["INFO", "clients"]).map(|reply| reply.text()).unwrap_or_default();
-        holdfast_harness::client::field(&info, "longest_running_script_ms").and_then(|it| it.parse().ok())
-            > Some(ms)
-    });
+    wait_until("the script runs", || has_script_run_for(node, ms));
+}
+
+fn has_script_run_for(node: &Node, ms: u64) -> bool {
+    // The script's worker may take this connection just before the script.
+    let mut other = node.client();
+    other.set_timeout(std::time::Duration::from_secs(2));
+    let info = other.try_call(&["INFO", "clients"]).map(|reply| reply.text()).unwrap_or_default();
+    holdfast_harness::client::field(&info, "longest_running_script_ms").and_then(|it| it.parse().ok())
+        > Some(ms)
 }
 
 fn assert_killed(client: &mut Client) {
@@ -92,7 +94,16 @@ fn a_client_that_sends_long_scripts_without_a_pause_does_not_starve_the_others()
     // At least one of the writers has another worker than the scripts.
     let writers = [node.client(), node.client()];
     let all_writes = (writers.len() * WRITES).to_string();
-    start(&node, &mut scripter, &["EVAL", &SCRIPT.replace("0.06", "0.5"), "1", "list"], 20);
+    // The first script may end before another connection has seen it, so it is repeated until one has.
+    wait_until("the first script runs", || {
+        scripter.send(&["EVAL", &SCRIPT.replace("0.06", "0.5"), "1", "list"]).expect("sent");
+        std::thread::sleep(std::time::Duration::from_millis(50));
+        let is_seen = has_script_run_for(&node, 20);
+        if !is_seen {
+            scripter.read().expect("the script ends");
+        }
+        is_seen
+    });
     std::thread::scope(|scope| {
         for mut writer in writers {
             scope.spawn(move || (0..WRITES).for_each(|_| drop(writer.say("RPUSH list element"))));
