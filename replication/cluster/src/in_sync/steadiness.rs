@@ -13,9 +13,8 @@ const STEADY_MS: u64 = 300;
 /// `STEADY_MS` doubles at most this many times for a replica that is dropped from the in-sync set again and
 /// again. The time is increased because writes have to wait before each drop.
 const STEADY_DOUBLED_MAX: u32 = 4;
-/// A replica that was dropped for being slow repeatedly may rejoin the in-sync set when none of its
-/// acknowledgements has been slow for this long. Each time it is dropped again, the time doubles, at most
-/// `PROBATION_DOUBLED_MAX` times.
+/// A replica that was dropped for being slow repeatedly may rejoin the in-sync set when it has shown no fault
+/// for this long. Each time it is dropped again, the time doubles, at most `PROBATION_DOUBLED_MAX` times.
 const PROBATION_MS: u64 = 10_000;
 const PROBATION_DOUBLED_MAX: u32 = 2;
 /// The master forgets that it has dropped a replica from the in-sync set when the replica has not been
@@ -49,8 +48,8 @@ pub struct ReplicaFacts {
     pub blame: Blame,
     /// See [`ReplicaState::blocks_reads`].
     pub blocks_reads: bool,
-    /// The time since the replica's last slow acknowledgement. This is only set if the replica was dropped
-    /// for being slow repeatedly.
+    /// The time since the replica last showed a fault. This is only set if the replica was dropped for being
+    /// slow repeatedly.
     pub probation_ms: Option<u64>,
     /// How long the replica's last acknowledgement took, or `None` before the first one on this connection.
     pub last_ack_took_ms: Option<u64>,

@@ -190,11 +190,13 @@ impl Cluster {
     /// Whether this node's machine may have lost an echo to the only replica, for example because the log
     /// uses up a limit on the traffic to that destination.
     fn may_own_machine_explain_loss(&self, now_ms: u64) -> bool {
-        self.only_replica().is_some_and(|replica| {
-            let report = self.positions_if_healthy(now_ms, replica);
-            let confirms_fault = report.is_some_and(|it| it.link.has_pauses || it.link.is_unreliable);
-            !confirms_fault && !self.is_path_dead(replica)
-        })
+        self.only_replica()
+            .is_some_and(|replica| !self.confirms_fault(now_ms, replica) && !self.is_path_dead(replica))
+    }
+
+    fn confirms_fault(&self, now_ms: u64, replica: NodeId) -> bool {
+        self.positions_if_healthy(now_ms, replica)
+            .is_some_and(|it| it.link.has_pauses || it.link.is_unreliable)
     }
 
     fn is_path_dead(&self, replica: NodeId) -> bool {
@@ -345,6 +347,7 @@ impl Cluster {
         let round_trip = |replica| self.table.get(replica).map(|peer| peer.round_trip).unwrap_or_default();
         let verdict = |replica| Verdict {
             blame: self.blame(now_ms, shard, shard_config, replica),
+            confirms_fault: self.confirms_fault(now_ms, replica),
             usual_round_trip_ms: round_trip(replica).ms(),
             latest_round_trip_ms: round_trip(replica).latest_ms(),
         };

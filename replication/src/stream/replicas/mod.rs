@@ -23,6 +23,8 @@ use tokio::sync::{Notify, watch};
 use crate::status::Status;
 use crate::status::replication::ReplicaInfo;
 
+/// When a replica that was dropped for being slow counts as well again.
+mod probation;
 /// What a master knows of one replica.
 mod replica;
 /// Back-pressure: tells pipelining clients when to wait.
@@ -199,7 +201,7 @@ impl Replicas {
             }
         }
         for (_, replica) in state.replicas.iter_mut().filter(|(node, _)| in_sync.contains(node)) {
-            replica.delays.is_on_probation = false;
+            replica.delays.probation = None;
         }
         state.in_sync_flags.retain(|node, flag| {
             flag.store(in_sync.contains(node), Ordering::SeqCst);
@@ -398,10 +400,7 @@ impl Replicas {
             stalled_ms: replica.stalled_ms(now_ms),
             blame: replica.delays.blame,
             blocks_reads: Some(acked_lsn(replica, self.is_durable())) < state.released_lsn,
-            probation_ms: replica
-                .delays
-                .is_on_probation
-                .then(|| now_ms.saturating_sub(replica.delays.slow_at_ms)),
+            probation_ms: replica.delays.probation.as_ref().map(|probation| probation.well_ms(now_ms)),
             last_ack_took_ms: if is_forgotten { Some(0) } else { replica.last_ack_took_ms },
             no_failover: self.status.view().node(node).is_some_and(|it| it.record.no_failover),
             may_be_promoted: self.status.may_be_promoted(node),

@@ -6,6 +6,8 @@ use holdfast_cluster::in_sync::pace::Pace;
 use holdfast_cluster::in_sync::pauses::{FREQUENT_MS, PAUSE_MS_MAX, Pauses};
 use holdfast_ids::Lsn;
 
+use super::probation::Probation;
+
 /// The log positions that a replica acknowledged last.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ReplicaProgress {
@@ -46,11 +48,8 @@ pub(super) struct Delays {
     pub waits: Pauses,
     /// Like `waits`, but also including acknowledgements that were slow because of a large backlog.
     pub waits_with_backlog: Pauses,
-    /// When the replica's last slow acknowledgement or slow pong arrived, whether or not writes waited for
-    /// it.
-    pub slow_at_ms: u64,
-    /// The replica was dropped for being slow repeatedly, and has not returned to the in-sync set since.
-    pub is_on_probation: bool,
+    /// Set if the replica was dropped for being slow repeatedly, until it returns to the in-sync set.
+    pub probation: Option<Probation>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -201,7 +200,9 @@ impl Replica {
             self.delays.waits_with_backlog.note(now_ms, took_ms);
         }
         if took_ms > self.slow_after_ms(self.delays.owed_bytes, tolerated_ms) {
-            self.delays.slow_at_ms = now_ms;
+            if let Some(probation) = &mut self.delays.probation {
+                probation.note_slow_answer(now_ms, took_ms);
+            }
             if does_count {
                 self.delays.waits.note(now_ms, took_ms);
             }
@@ -244,10 +245,13 @@ impl Replica {
         // During a bulk load, slow acknowledgements are attributed to the backlog, even for a replica that
         // was dropped for being slow. But slow pings still show that the replica's link is slow, and gaps in
         // its progress show that its disk is slow.
-        if verdict.latest_round_trip_ms > slow_after_ms(usual_ms, 0, tolerated_ms)
-            || self.stage == Stage::Streaming && self.is_stalled(now_ms, tolerated_ms)
-        {
-            self.delays.slow_at_ms = now_ms;
+        let is_ping_slow = verdict.latest_round_trip_ms > slow_after_ms(usual_ms, 0, tolerated_ms);
+        let is_stalled = self.stage == Stage::Streaming && self.is_stalled(now_ms, tolerated_ms);
+        let took_ms = verdict.latest_round_trip_ms.max(self.stalled_ms(now_ms));
+        let Some(probation) = &mut self.delays.probation else { return };
+        probation.confirms_fault = verdict.confirms_fault;
+        if is_ping_slow || is_stalled {
+            probation.note_slow_answer(now_ms, took_ms);
         }
     }
 
@@ -261,8 +265,7 @@ impl Replica {
         let stalled_ms = self.stalled_ms(now_ms);
         self.delays.waits.note(now_ms, stalled_ms);
         if self.delays.blame == Blame::Chronic || self.delays.waits.total_ms(now_ms) > FREQUENT_MS {
-            self.delays.is_on_probation = true;
-            self.delays.slow_at_ms = now_ms;
+            self.delays.probation = Some(Probation::begin(now_ms));
             self.delays.waits = Pauses::default();
         }
     }
@@ -276,6 +279,15 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn on_probation() -> Replica {
+        let delays = Delays { probation: Some(Probation::begin(0)), ..Delays::default() };
+        Replica { stage: Stage::Streaming, delays, ..Replica::away(0) }
+    }
+
+    fn well_ms(replica: &Replica, now_ms: u64) -> Option<u64> {
+        replica.delays.probation.as_ref().map(|probation| probation.well_ms(now_ms))
+    }
 
     #[test]
     fn a_replica_that_receives_pieces_of_a_large_group_is_stalled_but_not_idle() {
@@ -291,7 +303,7 @@ mod tests {
         let on_probation = [10_000, 20_000].map(|stalls_at_ms| {
             replica.begin_to_owe(Lsn(1), stalls_at_ms);
             replica.on_only_replica_dropped(stalls_at_ms + 2100);
-            replica.delays.is_on_probation
+            replica.delays.probation.is_some()
         });
         assert_eq!(on_probation, [false, true]);
     }
@@ -339,33 +351,33 @@ mod tests {
 
     #[test]
     fn slow_pings_prolong_a_probation() {
-        let mut replica = Replica::away(0);
+        let mut replica = on_probation();
         for (now_ms, latest_round_trip_ms) in [(1000, 400), (2000, 3)] {
             let verdict =
                 Verdict { usual_round_trip_ms: Some(1), latest_round_trip_ms, ..Verdict::default() };
             replica.on_verdict(now_ms, verdict, 50);
         }
-        assert_eq!(replica.delays.slow_at_ms, 1000);
+        assert_eq!(well_ms(&replica, 3000), Some(2000));
     }
 
     #[test]
     fn a_break_in_progress_prolongs_a_probation_whatever_the_backlog() {
-        let mut replica = Replica { stage: Stage::Streaming, ..Replica::away(0) };
+        let mut replica = on_probation();
         replica.begin_to_owe(Lsn(10 << 20), 0);
         let verdict = Verdict { usual_round_trip_ms: Some(1), ..Verdict::default() };
         replica.on_verdict(300, verdict, 50);
         replica.note_progress(Lsn(1), 400);
         replica.on_verdict(600, verdict, 50);
-        assert_eq!(replica.delays.slow_at_ms, 300);
+        assert_eq!(well_ms(&replica, 1000), Some(700));
     }
 
     #[test]
     fn an_acknowledgement_is_not_slow_because_it_has_waited_for_a_disk_like_the_masters() {
-        let mut replica = Replica::away(0);
+        let mut replica = on_probation();
         replica.note_ack_time(1000, 400, 50, true);
         replica.delays.sync_allowance_ms = 2 * 130;
         replica.note_ack_time(2000, 400, 50, true);
-        assert_eq!(replica.delays.slow_at_ms, 1000);
+        assert_eq!(well_ms(&replica, 3000), Some(2000));
     }
 
     #[test]

@@ -62,7 +62,7 @@ impl Replicas {
         });
         // Check the replica's history too, because a replica that is repeatedly slow may happen to be caught
         // up at this moment.
-        let is_often_slow = replica.delays.blame == Blame::Chronic || replica.delays.is_on_probation;
+        let is_often_slow = replica.delays.blame == Blame::Chronic || replica.delays.probation.is_some();
         if reason == OutOfSyncReason::CatchingUp && is_often_slow { OutOfSyncReason::Lag } else { reason }
     }
 
