@@ -396,6 +396,11 @@ impl FollowTask {
                 // Bytes are still arriving, so the master is alive. The next message is long, or the network
                 // is slow.
                 heard_ms = platform::now_ms();
+                // Report some progress, or the master would take a very slow path for a dead one and continue
+                // alone. How far the unfinished message reaches is not known, so claim a single byte.
+                if is_agreed {
+                    self.received_lsn = Some(self.ack()[0] + 1);
+                }
             }
             self.context.status.master_heard_ms.store(heard_ms, Ordering::Relaxed);
             received_bytes = reader.received_bytes();

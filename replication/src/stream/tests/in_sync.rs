@@ -136,6 +136,17 @@ async fn the_only_replica_is_not_stalled_while_it_reports_pieces_of_a_long_group
 }
 
 #[tokio::test(flavor = "current_thread")]
+async fn a_replica_is_not_idle_while_a_single_message_trickles_in() {
+    let (mut master, mut replica) = (master_of(&[2], &[1, 2]).await, node(2, 1 << 30).await);
+    master.record.address.bus_port = slow_proxy_to(&master, 50).await;
+    replica.follows(&master, 1).await;
+    replica.catches_up_with(&master).await;
+    master.set("large", &"x".repeat(200_000));
+    let is_receiving = || master.replicas.delays().iter().any(|delay| delay.idle_ms < delay.stalled_ms);
+    wait_until("the replica reports a part of the message", is_receiving).await;
+}
+
+#[tokio::test(flavor = "current_thread")]
 async fn a_master_that_cannot_read_what_an_in_sync_replica_needs_reports_a_failed_disk() {
     let master = master_of(&[2], &[1, 2]).await;
     let mut replica = node(2, 1 << 30).await;

@@ -232,8 +232,8 @@ async fn a_replica_gets_earlier_and_later_writes() {
     assert_eq!(replica.store.log().epoch().number(), Epoch(1));
 }
 
-/// Opens a port that forwards to the node. The node's answers come back at a megabyte a second.
-async fn slow_proxy_to(node: &Node) -> u16 {
+/// Opens a port that forwards to the node. The node's answers come back at the given rate.
+async fn slow_proxy_to(node: &Node, bytes_per_ms: usize) -> u16 {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (port, to) = (listener.local_addr().unwrap().port(), node.record.address.bus_port);
     tokio::spawn(async move {
@@ -243,9 +243,9 @@ async fn slow_proxy_to(node: &Node) -> u16 {
                 (near.into_split(), far.into_split());
             tokio::spawn(async move { tokio::io::copy(&mut near_in, &mut far_out).await });
             tokio::spawn(async move {
-                let mut bytes = vec![0; 50_000];
+                let mut bytes = vec![0; 50 * bytes_per_ms];
                 while let Ok(count @ 1..) = far_in.read(&mut bytes).await {
-                    platform::sleep_ms(count as u64 / 1000).await;
+                    platform::sleep_ms((count / bytes_per_ms) as u64).await;
                     if near_out.write_all(&bytes[..count]).await.is_err() {
                         return;
                     }
@@ -260,7 +260,7 @@ async fn slow_proxy_to(node: &Node) -> u16 {
 async fn a_record_that_takes_longer_than_the_node_timeout_to_send_arrives() {
     let (mut master, mut replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
     master.becomes_master(1).await;
-    master.record.address.bus_port = slow_proxy_to(&master).await;
+    master.record.address.bus_port = slow_proxy_to(&master, 1000).await;
     replica.follows(&master, 1).await;
     replica.catches_up_with(&master).await;
     master.set("large", &"x".repeat(2500 * NODE_TIMEOUT_MS as usize));
