@@ -41,9 +41,35 @@ pub fn set_source_address(address: Option<IpAddr>) {
 pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let source = SOURCE_ADDRESS.read().filter(|source| source.is_ipv4() == address.is_ipv4());
     let Some(source) = source else { return TcpStream::connect(address).await };
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket_at(source)?.connect(address).await
+}
+
+fn socket_at(source: IpAddr) -> io::Result<TcpSocket> {
+    let socket = if source.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // This only saves time, and some sandboxes lack the option.
+    #[cfg(target_os = "linux")]
+    choose_port_when_connecting(&socket).ok();
     socket.bind(SocketAddr::new(source, 0))?;
-    socket.connect(address).await
+    Ok(socket)
+}
+
+/// Sets `IP_BIND_ADDRESS_NO_PORT`, so that connections to different nodes can share a local port. Otherwise
+/// each one needs a port of its own, and the kernel's search for it grows with the number of connections.
+#[cfg(target_os = "linux")]
+#[expect(
+    unsafe_code,
+    reason = "socket2 lacks the option; the search took a quarter of the time of 102 nodes"
+)]
+fn choose_port_when_connecting(socket: &TcpSocket) -> io::Result<()> {
+    use std::os::fd::AsRawFd as _;
+
+    let is_on: libc::c_int = 1;
+    let (value, length) = ((&raw const is_on).cast(), size_of_val(&is_on) as libc::socklen_t);
+    // SAFETY: the socket is open, and `value` points to `length` bytes that outlive the call.
+    let result = unsafe {
+        libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_IP, libc::IP_BIND_ADDRESS_NO_PORT, value, length)
+    };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Sets a connection's options: small packets are sent at once, and keepalive probes notice a peer that
@@ -138,4 +164,15 @@ pub fn block_on<T>(what: impl Future<Output = T>) -> io::Result<T> {
 /// Returns at once: a real disk takes its time in the sync itself.
 pub fn wait_for_simulated_disk(_log: &Log) -> impl Future<Output = ()> {
     std::future::ready(())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_socket_with_a_source_address_takes_no_port_before_it_connects() {
+        let socket = socket_at([127, 0, 0, 1].into()).unwrap();
+        assert_eq!(socket.local_addr().unwrap().to_string(), "127.0.0.1:0");
+    }
 }
