@@ -14,7 +14,7 @@ use crate::node::Node;
 use crate::node::readiness::why_not_serving;
 use crate::platform::{self, ThreadId};
 
-/// Time between two checks whether the node serves.
+/// Time between the first checks whether the node serves. It grows with the time that the node has waited.
 const CHECK_PERIOD_MS: u64 = 20;
 /// Time between two checks whether the node serves, once the member has been ready.
 const LATER_CHECK_PERIOD_MS: u64 = 500;
@@ -45,13 +45,15 @@ pub fn notify_waiting(why: &str) {
 /// node is waiting for.
 pub async fn notify_when_ready(node: Arc<Node>) {
     let mut reported = None;
+    let began_ms = now_ms();
     while let Some(why) = why_not_serving(&node) {
         if reported != Some(why) {
             reported = Some(why);
             tracing::info!(why, "the node does not serve yet");
             notify(&[NotifyState::Status(why)]);
         }
-        platform::sleep_ms(CHECK_PERIOD_MS).await;
+        // A node may wait for hours until its cluster is formed.
+        platform::sleep_ms(((now_ms() - began_ms) / 20).clamp(CHECK_PERIOD_MS, LATER_CHECK_PERIOD_MS)).await;
     }
     tracing::info!("the node serves");
     notify(&[NotifyState::Status("serving"), NotifyState::Ready]);
