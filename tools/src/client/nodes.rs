@@ -267,18 +267,41 @@ impl NodeClient {
     /// # Errors
     /// As [`Self::call`], and when the other node's host has no address.
     pub fn meet(&mut self, other: &mut Self) -> Result<()> {
+        self.meet_at(&other.meeting_point()?)
+    }
+
+    /// As [`Self::meet`], with the other node's [`Self::meeting_point`].
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub fn meet_at(&mut self, MeetingPoint { ip, port, bus_port }: &MeetingPoint) -> Result<()> {
+        self.call(&["CLUSTER", "MEET", &ip.to_string(), &port.to_string(), &bus_port.to_string()])
+    }
+
+    /// Where other nodes can meet this one.
+    ///
+    /// # Errors
+    /// As [`Self::call`], and when this node's host has no address.
+    pub fn meeting_point(&mut self) -> Result<MeetingPoint> {
         // With TLS the bus port cannot be derived from the client port.
-        let lines = other.cluster_nodes()?;
+        let lines = self.cluster_nodes()?;
         let own = lines.iter().find(|line| line.has("myself"));
         let own =
-            own.with_context(|| format!("{} is joining or leaving a cluster; try again", other.address))?;
+            own.with_context(|| format!("{} is joining or leaving a cluster; try again", self.address))?;
         // MEET does not accept a host name.
-        let host = other.host.as_str();
+        let host = self.host.as_str();
         let found = (host, own.port).to_socket_addrs().with_context(|| format!("look up {host}"))?;
         let ip =
             found.min_by_key(SocketAddr::is_ipv6).with_context(|| format!("{host} has no address"))?.ip();
-        self.call(&["CLUSTER", "MEET", &ip.to_string(), &own.port.to_string(), &own.bus_port.to_string()])
+        Ok(MeetingPoint { ip, port: own.port, bus_port: own.bus_port })
     }
+}
+
+/// The arguments of CLUSTER MEET.
+pub struct MeetingPoint {
+    ip: std::net::IpAddr,
+    port: u16,
+    bus_port: u16,
 }
 
 /// A command as text, without its passwords.

@@ -123,7 +123,7 @@ fn attempt(nodes: &mut [NodeToJoin], replicas: Option<u8>, out: &mut dyn Write) 
     form(nodes, &shards)?;
     for (index, mut members) in shards.iter().cloned().enumerate() {
         let lines = nodes[members[0]].client.cluster_nodes()?;
-        let master = present_master(nodes, &members, &lines);
+        let master = members[present_master(&Vec::from_iter(members.iter().map(|at| &nodes[*at])), &lines)];
         members.sort_by_key(|at| *at != master);
         let (first, last) = slots(index);
         let shown = |&at: &usize| format!("{} on {}", nodes[at].client.address, nodes[at].machine);

@@ -24,10 +24,9 @@ pub(super) fn create(nodes: &mut [NodeToJoin], out: &mut dyn Write) -> Result<()
     check_no_strangers(nodes)?;
     let at = choose_master(nodes)?;
     nodes[..=at].rotate_right(1);
-    let members = Vec::from_iter(0..nodes.len());
-    form(nodes, std::slice::from_ref(&members))?;
+    form(nodes, &[Vec::from_iter(0..nodes.len())])?;
     let lines = nodes[0].client.cluster_nodes()?;
-    let at = present_master(nodes, &members, &lines);
+    let at = present_master(nodes, &lines);
     nodes[..=at].rotate_right(1);
     let (master, others) = nodes.split_first().context("no node was named")?;
     writeln!(out, "master   {} on {}", master.client.address, master.machine)?;

@@ -1,5 +1,6 @@
 //! Forms a cluster or a replica set of running nodes, for `holdfast cluster create` and `holdfast up`.
 
+use std::borrow::Borrow;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -13,13 +14,16 @@ use crate::client::errors::Failure;
 use crate::client::login::Login;
 use crate::client::nodes::{NodeClient, NodeLine, parse_address, parse_nodes};
 use crate::interrupt::check_interrupted;
-use crate::wait;
+use crate::{runtime, wait};
 
 /// How long one step may take once all nodes answer.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to wait until the cluster has its full number of voters. Some layouts never reach that number,
 /// but still serve clients.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(10);
+/// This many nodes join, or this many shards are set up, at the same time. Every node has to learn of each
+/// change, and changes that are made together reach it in one message.
+const AT_ONCE: usize = 16;
 /// The field of CLUSTER INFO with the voters' ids.
 const VOTERS_FIELD: &str = "cluster_metadata_voters";
 
@@ -85,36 +89,43 @@ impl NodeToJoin {
 pub(crate) fn form(nodes: &mut [NodeToJoin], shards: &[Vec<usize>]) -> Result<()> {
     if nodes.iter().any(|node| node.replica_set.is_some()) { meet_master(nodes) } else { meet_all(nodes) }?;
     wait_until_all_are_known(nodes)?;
-    for members in shards {
-        for &member in members {
-            // Retry: while the voters are still changing, the outcome of a change may be unknown.
-            step(|| join_shard(nodes, members, member))?;
-        }
-    }
-    for (index, members) in shards.iter().enumerate() {
-        step(|| assign_slots(nodes, members, share(index as u32, shards.len() as u32)))?;
-    }
-    Ok(())
+    let mut free = Vec::from_iter(nodes.iter_mut().map(Some));
+    let mut take = |at: &usize| free[*at].take().expect("a node is planned for only one shard");
+    let mut shards =
+        Vec::from_iter(shards.iter().map(|members| Vec::from_iter(members.iter().map(&mut take))));
+    several_at_once(&mut shards, |members| {
+        // Retry: while the voters are still changing, the outcome of a change may be unknown.
+        (0..members.len()).try_for_each(|member| step(|| join_shard(members, member)))
+    })?;
+    let count = shards.len() as u32;
+    several_at_once(&mut Vec::from_iter((0..).zip(shards)), |(index, members)| {
+        step(|| assign_slots(members, share(*index, count)))
+    })
 }
 
-/// The present master of the planned shard `members`, according to `lines`: the member that has slots, or
-/// that another member follows. If there is no such member, it is the planned master.
-pub(super) fn present_master(nodes: &[NodeToJoin], members: &[usize], lines: &[NodeLine]) -> usize {
-    let line_of = |at: &usize| lines.iter().find(|line| line.id == nodes[*at].own.id);
-    let has_slots = |at: &&usize| line_of(at).is_some_and(|line| !line.slots.is_empty());
-    let is_followed = |at: &&usize| {
-        members.iter().filter_map(line_of).any(|line| line.master.as_ref() == Some(&nodes[**at].own.id))
-    };
-    *members.iter().find(has_slots).or_else(|| members.iter().find(is_followed)).unwrap_or(&members[0])
+/// Runs `work` for [`AT_ONCE`] items at a time, and stops after a group in which it has failed.
+fn several_at_once<T: Send>(items: &mut [T], work: impl Fn(&mut T) -> Result<()> + Sync) -> Result<()> {
+    items.chunks_mut(AT_ONCE).try_for_each(|group| runtime::in_parallel(group, &work).into_iter().collect())
+}
+
+/// The position in `members` of the present master of this planned shard, according to `lines`: the member
+/// that has slots, or that another member follows. If there is no such member, it is the planned master,
+/// which comes first.
+pub(super) fn present_master(members: &[impl Borrow<NodeToJoin>], lines: &[NodeLine]) -> usize {
+    let ids = Vec::from_iter(members.iter().map(|member| &member.borrow().own.id));
+    let own_lines = || lines.iter().filter(|line| ids.contains(&&line.id));
+    let has_slots = |id: &&String| own_lines().any(|line| line.id == **id && !line.slots.is_empty());
+    let is_followed = |id: &&String| own_lines().any(|line| line.master.as_ref() == Some(*id));
+    ids.iter().position(has_slots).or_else(|| ids.iter().position(is_followed)).unwrap_or(0)
 }
 
 /// Makes `member` a replica of its shard's master, unless it is that master or a witness. All decisions about
 /// a shard use the view of its first member, because two nodes' views may be from before and after a
 /// handover.
-fn join_shard(nodes: &mut [NodeToJoin], members: &[usize], member: usize) -> Result<()> {
-    let lines = nodes[members[0]].client.cluster_nodes()?;
-    let master = nodes[present_master(nodes, members, &lines)].own.id.clone();
-    let NodeToJoin { client, own, .. } = &mut nodes[member];
+fn join_shard(members: &mut [&mut NodeToJoin], member: usize) -> Result<()> {
+    let lines = members[0].client.cluster_nodes()?;
+    let master = members[present_master(members, &lines)].own.id.clone();
+    let NodeToJoin { client, own, .. } = &mut *members[member];
     if own.id == master || own.has("witness") {
         return Ok(());
     }
@@ -122,10 +133,10 @@ fn join_shard(nodes: &mut [NodeToJoin], members: &[usize], member: usize) -> Res
 }
 
 /// Assigns these slots to a shard, unless it already has slots.
-fn assign_slots(nodes: &mut [NodeToJoin], members: &[usize], (first, last): (u32, u32)) -> Result<()> {
-    let lines = nodes[members[0]].client.cluster_nodes()?;
-    let master = present_master(nodes, members, &lines);
-    let NodeToJoin { client, own, .. } = &mut nodes[master];
+fn assign_slots(members: &mut [&mut NodeToJoin], (first, last): (u32, u32)) -> Result<()> {
+    let lines = members[0].client.cluster_nodes()?;
+    let master = present_master(members, &lines);
+    let NodeToJoin { client, own, .. } = &mut *members[master];
     if lines.iter().any(|line| line.id == own.id && !line.slots.is_empty()) {
         return Ok(());
     }
@@ -154,10 +165,17 @@ fn meet_all(nodes: &mut [NodeToJoin]) -> Result<()> {
             apart.client.address
         );
     }
-    others
-        .iter_mut()
-        .filter(|other| other.members.len() == 1)
-        .try_for_each(|other| first.client.meet(&mut other.client))
+    let mut lone = others.iter_mut().filter(|other| other.members.len() == 1);
+    // The voters change with each of the first members, so these join one after the other.
+    for other in lone.by_ref().take(VOTERS) {
+        first.client.meet(&mut other.client)?;
+    }
+    let mut rest = Vec::from_iter(lone);
+    if rest.is_empty() {
+        return Ok(());
+    }
+    let point = first.client.meeting_point()?;
+    several_at_once(&mut rest, |other| other.client.meet_at(&point))
 }
 
 /// Joins the members of a replica set to the first one.
