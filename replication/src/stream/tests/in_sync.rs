@@ -141,6 +141,7 @@ async fn a_replica_is_not_idle_while_a_single_message_trickles_in() {
     master.record.address.bus_port = slow_proxy_to(&master, 50).await;
     replica.follows(&master, 1).await;
     replica.catches_up_with(&master).await;
+    master.plan(&LagLimits { slow_wait_ms: 50, ..limits(60_000, 60_000) });
     master.set("large", &"x".repeat(200_000));
     let is_receiving = || master.replicas.delays().iter().any(|delay| delay.idle_ms < delay.stalled_ms);
     wait_until("the replica reports a part of the message", is_receiving).await;
