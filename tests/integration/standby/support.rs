@@ -185,6 +185,11 @@ pub fn assert_has_all(lists: &[Vec<u64>], acknowledged: &[Vec<(u64, u64)>], befo
     }
 }
 
+/// The beginning of a request that changes a role.
+const CHANGE: &[u8] = b"*5\r\n$10\r\nHF.STANDBY\r\n$6\r\nCHANGE";
+
+type Action = Box<dyn FnOnce() + Send>;
+
 /// Stops the n-th request that begins with these bytes, on either link.
 struct Trap {
     begins: &'static [u8],
@@ -198,6 +203,7 @@ struct Trap {
 #[derive(Default, Clone)]
 pub struct Link {
     trap: Arc<Mutex<Option<Trap>>>,
+    before_change: Arc<Mutex<Option<Action>>>,
     streams: Arc<Mutex<Vec<TcpStream>>>,
 }
 
@@ -225,6 +231,10 @@ impl Link {
         let mut bytes = vec![0; 1 << 16];
         to.set_nodelay(true).ok();
         while let Ok(length @ 1..) = from.read(&mut bytes) {
+            let action = self.before_change.lock().unwrap().take_if(|_| bytes[..length].starts_with(CHANGE));
+            if let Some(action) = action {
+                action();
+            }
             let sprung = self.trap.lock().unwrap().take_if(|trap| {
                 trap.left -= usize::from(bytes[..length].starts_with(trap.begins));
                 trap.left == 0
@@ -241,9 +251,15 @@ impl Link {
         to.shutdown(Shutdown::Both).ok();
     }
 
+    /// Holds the next change of a role back until `action` has run.
+    pub fn before_next_change(&self, action: impl FnOnce() + Send + 'static) {
+        let action: Action = Box::new(action);
+        *self.before_change.lock().unwrap() = Some(action);
+    }
+
     /// Sets the trap for a change of a role.
     pub fn stop_change(&self, number: usize, is_delivered: bool) -> mpsc::Receiver<()> {
-        self.stop(b"*5\r\n$10\r\nHF.STANDBY\r\n$6\r\nCHANGE", number, is_delivered)
+        self.stop(CHANGE, number, is_delivered)
     }
 
     /// Sets the trap. The receiver gets a message when it has sprung.

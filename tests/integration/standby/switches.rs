@@ -211,3 +211,26 @@ fn while_a_password_is_changed_no_switch_is_made_and_other_users_are_still_copie
         (!refusal.contains("first finish the change of the password")).then(|| refusal + &service.screen())
     });
 }
+
+#[test]
+fn a_database_or_an_index_that_appears_just_before_the_source_freezes_stops_the_switch() {
+    for (name, option, lines, why) in [
+        ("late-database", ["--databases", "1"], vec!["SELECT 1", "SET k 1"], "uses database 1"),
+        ("late-index", ["--search-indexes", "no"], vec!["FT.CREATE i SCHEMA t TAG"], "has search indexes"),
+    ] {
+        let (source, _) = lone_node(&format!("{name}-a"), &[]);
+        let (standby, to) = lone_node(&format!("{name}-b"), &option);
+        let link = Link::default();
+        let service = Service::follow(&link.to(source.address()), &to, &[]);
+        service.wait_until_caught_up(&to);
+        let mut client = source.client();
+        link.before_next_change(move || drop(client.run_all(&lines)));
+        // This command would wait for 20 s until the obstacle is gone, so it runs in the background.
+        let mut command = std::process::Command::new(crate::BINARY);
+        command.args(["standby", "switch", "--max-pause", "20s", "--to", &to]);
+        let _asking = Service::start(command);
+        service.wait_for(&format!("not switched: the source {why}"));
+        wait_for("the source to open", TIMEOUT, || Some(source.say("SET k 2")).filter(|it| it != "OK"));
+        assert_has(&standby.say("SET k 3"), &["READONLY"]);
+    }
+}

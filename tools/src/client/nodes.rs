@@ -313,7 +313,7 @@ fn to_text(args: &[&str]) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     #[test]
@@ -330,7 +330,7 @@ mod tests {
     }
 
     /// A server that answers every command with this text.
-    fn answering(listener: std::net::TcpListener, text: &'static str) {
+    pub(crate) fn answering(listener: std::net::TcpListener, text: &'static str) {
         use std::io::{Read as _, Write as _};
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {

@@ -384,6 +384,7 @@ fn drawing(owners: &[Option<usize>]) -> String {
 mod tests {
     use super::*;
     use crate::client::nodes::parse_nodes;
+    use crate::client::nodes::tests::answering;
 
     /// Masters at `h:1`, `h:2` and so on, with these slots. A `!` in front marks a drained shard. The node
     /// `h:9` is a replica of the first master.
@@ -447,5 +448,24 @@ mod tests {
         let halves = format!("then   {}{}\n", "A".repeat(32), "B".repeat(32));
         let first = format!("16384 slots → 8192, {} → {}", human_bytes(16 << 20), human_bytes(8 << 20));
         assert!(text.contains(&halves) && text.contains(&first), "{text}");
+    }
+
+    #[test]
+    fn a_target_needs_a_margin_of_memory_beyond_the_keys_that_it_gets() {
+        // The second master gets 8 MiB of keys.
+        let check = |info: &'static str, force: bool| {
+            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let mut both = masters(&lines(&["0-16383", ""]), Goal::Weights(&[])).unwrap();
+            both[1].node.host = "127.0.0.1".to_owned();
+            both[1].node.port = listener.local_addr().unwrap().port();
+            answering(listener, info);
+            let plan = Plan::new(both, Some(vec![1024; SLOTS]));
+            plan.check_memory(&Login::default(), CopiesOption { force }, &mut std::io::sink())
+        };
+        let tight = "used_memory:1000000\r\nmaxmemory:10000000";
+        let error = check(tight, false).unwrap_err();
+        assert!(error.to_string().contains("its maxmemory is"), "{error}");
+        check(tight, true).unwrap();
+        check("used_memory:1000000\r\nmaxmemory:12000000", false).unwrap();
     }
 }

@@ -106,3 +106,42 @@ fn staying<'s>(survey: &'s Survey, addresses: &[String]) -> Result<Vec<&'s Node>
     );
     Ok(staying)
 }
+
+#[cfg(test)]
+mod tests {
+    use holdfast_server::health::report::{NodeStats, ReplicaSet};
+    use holdfast_server::health::state::ClusterState;
+
+    use super::*;
+
+    /// Whether two members with data and a witness may remain, if they have these settings.
+    fn check(min_replicas: &str, max_lag: &str) -> Result<()> {
+        let names = ["a", "b", "witness"].map(String::from);
+        let node = |name: &String| {
+            let mut stats = NodeStats::default();
+            stats.safety.settings.insert("min-replicas-to-write".into(), min_replicas.into());
+            stats.safety.settings.insert("min-replicas-max-lag".into(), max_lag.into());
+            let is_copy = name != "witness";
+            Node { id: name.clone(), is_well: true, is_copy, stats: Some(stats), ..Node::default() }
+        };
+        let replica_set = Some(ReplicaSet {
+            name: "main".into(),
+            service_addresses: Vec::new(),
+            open_addresses: Vec::new(),
+            sentinel_addresses: Vec::new(),
+        });
+        let nodes = Vec::from_iter(names.iter().map(node));
+        let cluster = ClusterState { replica_set, nodes, ..ClusterState::default() };
+        let ids = Vec::from_iter(names.iter().cloned().map(Some));
+        staying(&Survey { cluster, ids }, &names).map(drop)
+    }
+
+    #[test]
+    fn enough_replicas_must_stay_for_min_replicas_to_write() {
+        check("1", "10").unwrap();
+        let error = check("2", "10").unwrap_err();
+        assert!(error.to_string().contains("min-replicas-to-write"), "{error}");
+        // This lag switches the requirement off.
+        check("2", "0").unwrap();
+    }
+}

@@ -237,6 +237,7 @@ pub(super) fn check_answers(lines: &[NodeLine], master: &NodeLine, login: &Login
 mod tests {
     use super::*;
     use crate::client::nodes::parse_nodes;
+    use crate::client::nodes::tests::answering;
 
     #[test]
     fn a_command_does_not_follow_the_named_replica_into_another_shard() {
@@ -263,5 +264,21 @@ mod tests {
         task.leaving.clear();
         let error = task.leaving_master(&lines, "h:3").unwrap_err();
         assert!(error.to_string().contains("members of two shards"), "{error}");
+    }
+
+    #[test]
+    fn a_failed_master_is_awaited_only_if_that_same_node_answers_this_program() {
+        let check = |flags: &str, id_at_address: &'static str| {
+            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = listener.local_addr().unwrap();
+            answering(listener, id_at_address);
+            let lines = parse_nodes(&format!("a {address}@1 {flags} - 0 0 1 connected 0"));
+            check_answers(&lines, &lines[0], &Login::default()).map_err(|error| is_transient(&error))
+        };
+        assert_eq!(check("master", "a"), Ok(()));
+        for flags in ["master,fail", "master,fail?"] {
+            assert_eq!(check(flags, "a"), Err(true), "the master has restarted");
+            assert_eq!(check(flags, "b"), Err(false), "another node has its address");
+        }
     }
 }
