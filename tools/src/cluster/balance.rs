@@ -25,6 +25,8 @@ const SLOTS_AT_ONCE: usize = 1024;
 const SLOTS_PER_LETTER: usize = 256;
 /// Number of slots of a cluster.
 const SLOTS: usize = holdfast_ids::SLOT_COUNT as usize;
+/// About how much memory a slot takes besides its keys.
+const BYTES_PER_SLOT: u64 = 64;
 
 /// Arguments of `holdfast cluster rebalance`.
 #[derive(Args)]
@@ -207,9 +209,9 @@ impl Plan {
             if gain == 0 {
                 continue;
             }
-            // The sizes are estimates: small keys with a TTL took 7 % more. Clients must also be able to
-            // write.
-            let gain = gain + gain / 8;
+            // The sizes are estimates: small keys with a TTL took 7 % more. Each slot also has tables of its
+            // own, and clients must still be able to write.
+            let gain = gain + gain / 8 + BYTES_PER_SLOT * SLOTS as u64;
             let address = master.address();
             let info = NodeClient::at(&address, login)?.fields(&["INFO", "memory"])?;
             let number = |name| info.get(name).and_then(|value| value.parse::<u64>().ok()).unwrap_or(0);
@@ -462,7 +464,7 @@ mod tests {
             let plan = Plan::new(both, Some(vec![1024; SLOTS]));
             plan.check_memory(&Login::default(), CopiesOption { force }, &mut std::io::sink())
         };
-        let tight = "used_memory:1000000\r\nmaxmemory:10000000";
+        let tight = "used_memory:1000000\r\nmaxmemory:11000000";
         let error = check(tight, false).unwrap_err();
         assert!(error.to_string().contains("its maxmemory is"), "{error}");
         check(tight, true).unwrap();
