@@ -23,6 +23,8 @@ use crate::wait::wait_until;
 
 /// How long a new node may take to become a member of the cluster.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a member that has just restarted may take to hear from the voters.
+const FIRST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Arguments of `holdfast cluster add`.
 #[derive(Args)]
@@ -153,11 +155,12 @@ fn join(cluster: &NamedNode, node: &str, role: Role<'_>, out: &mut dyn Write) ->
     // Use a longer timeout, because the next commands wait for the node's disk and for the metadata group.
     new.set_answer_timeout(JOIN_TIMEOUT)?;
     let mut known = cluster.connect()?;
+    let hears_majority = wait_until(FIRST_ANSWERS_TIMEOUT, POLL_INTERVAL, || {
+        let info = known.fields(&["CLUSTER", "INFO"])?;
+        Ok(info.get("cluster_down_reason").is_none_or(|it| it != Cause::Minority.name()))
+    })?;
     ensure!(
-        known
-            .fields(&["CLUSTER", "INFO"])?
-            .get("cluster_down_reason")
-            .is_none_or(|it| it != Cause::Minority.name()),
+        hears_majority,
         "{} hears no majority of the voters (the nodes that decide on changes to the cluster), and no \
          node can join without that majority. Nothing was changed. `holdfast status` says what to do",
         known.address

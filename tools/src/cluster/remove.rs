@@ -13,7 +13,7 @@ use holdfast_server::health::waits;
 
 use super::balance::CopiesOption;
 use super::drain::drain_shard;
-use super::task::{Setback, Task, check_no_takeover, is_named, master_of, members_of};
+use super::task::{Setback, Task, check_answers, is_named, is_transient, master_of, members_of};
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine};
 use crate::status;
@@ -144,7 +144,10 @@ fn remove_shard(task: &mut Task<'_>, node: &str, copies: CopiesOption) -> Result
         "no node of another shard is running and hears the voters, so this shard cannot be removed. \
          `holdfast status` shows the nodes"
     );
-    check_no_takeover(&lines, master)?;
+    // A master that has just restarted is awaited. One that stays down gets the advice below.
+    if let Some(error) = check_answers(&lines, master, &task.cluster.login).err().filter(is_transient) {
+        return Err(error);
+    }
     ensure!(
         !master.has("fail"),
         "the shard's master {} has failed, so it is unknown whether an archive or a standby still needs the \
