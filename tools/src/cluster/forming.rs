@@ -175,7 +175,9 @@ fn meet_all(nodes: &mut [NodeToJoin]) -> Result<()> {
         return Ok(());
     }
     let point = first.client.meeting_point()?;
+    // If the first node has gone away, report that, because the caller then waits for its return.
     several_at_once(&mut rest, |other| other.client.meet_at(&point))
+        .map_err(|error| first.client.call::<()>(&["PING"]).err().unwrap_or(error))
 }
 
 /// Joins the members of a replica set to the first one.
@@ -229,6 +231,13 @@ pub(super) fn check_no_strangers(nodes: &[NodeToJoin]) -> Result<()> {
     for node in nodes {
         let is_stranger = |line: &&NodeLine| nodes.iter().all(|named| named.own.id != line.id);
         if let Some(stranger) = node.members.iter().find(is_stranger) {
+            ensure!(
+                nodes.iter().all(|named| !stranger.is_at(&named.client.address)),
+                "{} has lost its data since it joined. Run holdfast cluster remove {}, and then this command \
+                 again",
+                stranger.address(),
+                stranger.id
+            );
             bail!(
                 "{} is in a cluster with {}, which was not named on the command line",
                 node.client.address,
