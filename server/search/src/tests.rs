@@ -163,6 +163,39 @@ fn queries_mean_what_they_mean_in_the_search_module() {
 }
 
 #[test]
+fn everyday_words_are_not_taken_for_operators() {
+    let (schema, work) = (schema(), Work::new(Limit::Usual, 0));
+    let texts = ["Mr O'Brien met D'Arcy", "covid-19 rules", "covid rules", r"costs \\-20"];
+    let documents = texts.map(|text| document(&schema, "key", &format!(r#"{{"x":"{text}"}}"#)));
+    for (dialects, query, expected) in [
+        ("12", "O'Brien", &[0][..]),
+        ("12", "D'Arcy O'Brien", &[0]),
+        ("12", "@x:(O'Bri*) 'met", &[0]),
+        ("12", "rules' ' $", &[1, 2]),
+        ("12", "w'x", &[]),
+        ("2", "'met Brien'", &[]),
+        ("2", "'Brien met' D'Arcy", &[0]),
+        ("12", "covid-19", &[1]),
+        ("12", "@x:covid-19", &[1]),
+        ("12", "-19", &[1]),
+        ("12", "-20", &[3]),
+        ("12", r"covid -\19", &[2]),
+        ("12", "covid -(19)", &[2]),
+        ("1", "-covid-19", &[0, 2, 3]),
+    ] {
+        for dialect in dialects.chars() {
+            let condition = parse(&schema, &dialect.to_string(), query.as_bytes()).expect(query).condition;
+            let evaluator = Evaluator { schema: &schema, now_ms: 1, work: &work };
+            let found = (0..texts.len()).filter(|at| evaluator.matches(&condition, &documents[*at]));
+            assert_eq!(Vec::from_iter(found), expected, "{dialect} {query}");
+        }
+    }
+    for query in ["$unknown", "(*)"] {
+        assert!(parse(&schema, "1", query.as_bytes()).is_err_and(|error| error.contains("DIALECT 2")));
+    }
+}
+
+#[test]
 fn a_bad_query_gets_an_error_whatever_its_bytes_are() {
     let (schema, mut rng) = (schema(), Rng::with_seed(2));
     for (query, error) in [

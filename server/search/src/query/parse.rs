@@ -206,12 +206,23 @@ impl<'a> Parser<'_, 'a> {
 
     /// Skips characters that have no meaning. Returns `false` if no further condition follows.
     fn has_more(&mut self) -> bool {
-        self.tokens.skip_all_but(if self.settings.is_dialect_2 {
-            b"()|@\"-~*%{}[]:'$"
-        } else {
-            b"()|@\"-~*%{}[]:"
-        });
-        !matches!(self.tokens.0, [] | [b')' | b'|' | b'=', ..])
+        loop {
+            self.tokens.skip_all_but(b"()|@\"-~*%{}[]:'$");
+            match self.tokens.0 {
+                [b'\'', rest @ ..] if !self.is_at_single_quotes() => self.tokens.0 = rest,
+                [b'$', rest @ ..] if Tokens(rest).word().is_none() => self.tokens.0 = rest,
+                rest => return !matches!(rest, [] | [b')' | b'|' | b'=', ..]),
+            }
+        }
+    }
+
+    /// Whether a phrase in single quotes comes next. An apostrophe that has no partner, or that follows a
+    /// letter as in `O'Brien`, only divides two words, as it does in the stored text.
+    fn is_at_single_quotes(&self) -> bool {
+        let before = &self.text[..self.text.len() - self.tokens.0.len()];
+        self.settings.is_dialect_2
+            && !before.last().is_some_and(|byte| is_in_word(*byte))
+            && Tokens(self.tokens.0).quoted(b'\'').is_some()
     }
 
     fn expression(&mut self) -> Parsed {
@@ -249,7 +260,7 @@ impl<'a> Parser<'_, 'a> {
             return Err(self.syntax("the query is nested too deep"));
         } else if !self.has_more() {
             return Err(self.syntax("a condition is missing"));
-        } else if self.tokens.takes("-") {
+        } else if !self.tokens.is_at_negative_number() && self.tokens.takes("-") {
             self.signed()?.map(|inner| Condition::Not(inner.into()))
         } else if self.tokens.takes("~") {
             self.signed()?.map(|inner| Condition::Optional(inner.into()))
@@ -314,10 +325,16 @@ impl<'a> Parser<'_, 'a> {
         if self.tokens.0.starts_with(b"*")
             && !self.tokens.0.get(1).is_some_and(|byte| is_in_word(*byte) || b"\\$".contains(byte))
         {
+            if !self.settings.is_dialect_2 && self.depth > 1 {
+                return Err(self.syntax("'*' can be nested only with DIALECT 2"));
+            }
             return self.expect("*").map(|()| Some(Condition::EVERYTHING));
         }
         let mut parts = Vec::from_iter(self.word()?);
-        while !self.settings.is_dialect_2 && self.has_more() && is_in_word(self.tokens.0[0]) {
+        while !self.settings.is_dialect_2
+            && self.has_more()
+            && (is_in_word(self.tokens.0[0]) || self.tokens.is_at_negative_number())
+        {
             parts.extend(self.word()?);
         }
         Ok(joined(parts, Condition::All))
@@ -362,13 +379,19 @@ impl<'a> Parser<'_, 'a> {
 
     /// A word or a parameter, with any stars or percent signs around it.
     fn word(&mut self) -> Parsed {
-        if self.settings.is_dialect_2 && self.tokens.0.starts_with(b"w'") {
+        let is_wildcard = matches!(self.tokens.0, [b'w', rest @ ..]
+            if rest.starts_with(b"'") && Tokens(rest).quoted(b'\'').is_some());
+        if self.settings.is_dialect_2 && is_wildcard {
             return Err(unsupported("w'…'".as_bytes(), "in a query"));
         }
+        let is_negative = self.tokens.is_at_negative_number() && self.tokens.takes_at_once("-");
         let distance = (0..3).take_while(|_| self.tokens.takes_at_once("%")).count();
         let before = distance == 0 && self.tokens.takes_at_once("*");
         let start = self.tokens.0;
-        let is_parameter = self.settings.is_dialect_2 && self.tokens.takes_at_once("$");
+        let is_parameter = self.tokens.takes_at_once("$");
+        if is_parameter && !self.settings.is_dialect_2 {
+            return Err(self.syntax("a query with parameters needs DIALECT 2"));
+        }
         let word = self.tokens.word().ok_or_else(|| self.syntax("a word is missing"))?;
         let word =
             lower_case(&unescaped(if is_parameter { self.value(&start[..=word.len()])? } else { word }));
@@ -383,6 +406,11 @@ impl<'a> Parser<'_, 'a> {
             self.text(Words::One(Pattern::Fuzzy(text, distance)))
         } else if !before && !after && self.schema.stopwords.has(&text) {
             None
+        } else if is_negative {
+            // The sign is part of a stored word only if the text escapes it, so both forms match.
+            let forms = [[b"-", &word[..]].concat().into(), word];
+            let conditions = forms.map(|form| self.text(Words::One(with_stars(form, before, after))));
+            Some(Condition::Any(conditions.into_iter().flatten().collect()))
         } else if before || after || self.settings.is_verbatim {
             self.text(Words::One(with_stars(word, before, after)))
         } else {

@@ -45,6 +45,11 @@ impl<'q> Tokens<'q> {
         self.read(repeat::<_, _, (), _, _>(0.., preceded(not(&b"=>"[..]), one_of(is_skipped))));
     }
 
+    /// Whether a minus sign comes next that belongs to a number, as in `covid-19`, and so is no negation.
+    pub fn is_at_negative_number(&self) -> bool {
+        matches!(self.0, [b'-', b'0'..=b'9', ..])
+    }
+
     /// A word or a name, with its backslashes.
     pub fn word(&mut self) -> Option<&'q [u8]> {
         self.read(run_of(is_in_word).verify(|word: &[u8]| !word.is_empty()))
