@@ -14,7 +14,7 @@ use crate::definitions::{Definitions, Part};
 use crate::document::Document;
 use crate::index::Index;
 use crate::options::{refused_in_known_words, unsupported, utf8};
-use crate::query::{Condition, Query};
+use crate::query::Query;
 use crate::schema::Schema;
 
 /// The maximum number of indexes. The test suite of redis-om alone creates more than 256.
@@ -153,7 +153,7 @@ fn keys_of(context: &mut SearchContext<'_, '_, '_>, name: &str) -> CommandResult
     let schema = context.schema(name.as_bytes())?.ok_or_else(unknown_index)?;
     context.check_access(&schema, true)?;
     context.call.data.exclude_others();
-    let all = Query { condition: Condition::EVERYTHING, nearest: None, distances: Vec::new() };
+    let all = Query::everything();
     context.at_one_moment(&schema, &all, usize::MAX, |moment, _| {
         Ok(moment.matches().1.map(|document| document.key.clone()).collect())
     })

@@ -1,5 +1,6 @@
 //! The context of a search command, and how the command gets access to a completely built index.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use holdfast_commands::context::{CommandResult, DataContext};
@@ -8,10 +9,11 @@ use holdfast_protocol::command_table::errors::{CommandError, RunAgain};
 use holdfast_storage::platform::sabotage::{self, Switch};
 
 use crate::cursors::Origin;
+use crate::deadline::Deadline;
 use crate::definitions::FIRST_SLOT;
 use crate::indexes::{Entry, Indexes, Stage, State};
 use crate::options::{refused_in_known_words, shown};
-use crate::query::Limit;
+use crate::query::{Limit, Query, Work};
 use crate::schema::Schema;
 
 /// If an index is still being built, a command adds about this many keys to the index itself, and then waits
@@ -38,6 +40,9 @@ pub struct SearchContext<'a, 'c, 's> {
     pub origin: Option<Origin>,
     /// The limit at which a search is aborted.
     pub limit: Limit<'a>,
+    /// The deadline of the request. The first attempt sets it if the request has a TIMEOUT, and the caller
+    /// passes it on to later attempts, so that the time between the attempts counts.
+    pub deadline: &'a Cell<Option<Deadline>>,
     /// Checks that the client may read all keys with a prefix, and also write them if the flag is set.
     pub check_prefix: &'a dyn Fn(&str, bool) -> CommandResult,
 }
@@ -47,7 +52,21 @@ pub(crate) fn no_such_index(name: &[u8]) -> CommandError {
     refused_in_known_words(format_args!("{}: no such index", shown(name)))
 }
 
-impl SearchContext<'_, '_, '_> {
+impl<'a> SearchContext<'a, '_, '_> {
+    /// Starts the query's TIMEOUT. If it was started before, checks that it has not run out.
+    pub(crate) fn start_timeout(&self, query: &Query) -> CommandResult {
+        match self.deadline.get() {
+            Some(deadline) => deadline.check()?,
+            None => self.deadline.set(query.timeout_ms.map(Deadline::after_ms)),
+        }
+        Ok(())
+    }
+
+    /// A budget for work on `bytes` bytes of memory, which also ends at the request's deadline.
+    pub(crate) fn budget(&self, bytes: usize) -> Work<'a> {
+        Work::new(self.limit, bytes).until(self.deadline.get())
+    }
+
     pub(crate) fn check_database(&self) -> CommandResult {
         if self.call.data.database() == DatabaseId::ZERO {
             Ok(())

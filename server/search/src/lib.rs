@@ -7,6 +7,8 @@
 
 /// Parses the options of a command, and formats the error messages for them.
 mod options;
+/// The time by which a command with TIMEOUT must have ended.
+mod deadline;
 /// Divides a text into words and stems.
 mod words;
 /// Compressed vectors, with which a search rules out most candidates without reading the full vectors.
@@ -48,6 +50,7 @@ pub use administration::{aliasadd, aliasdel, aliasupdate, create, dropindex};
 pub use aggregate::{aggregate, check_aggregation, cursor};
 pub use context::{SearchContext, SearchHandler};
 pub use cursors::Origin;
+pub use deadline::Deadline;
 pub use indexes::{IndexStatus, Indexes};
 pub use info::{info, list};
 pub use query::Limit;

@@ -20,10 +20,10 @@ use crate::context::SearchContext;
 use crate::document::Document;
 use crate::index::{Candidates, Finder, Index, Shared};
 use crate::indexes::Entry;
-use crate::query::{Evaluator, Limit, Query, Statistics, Work};
+use crate::query::{Evaluator, Limit, Query, Statistics};
 use crate::schema::Schema;
 
-/// The cost, in steps of [`Work`], of inspecting a document (which is seldom in a CPU cache), and of reading
+/// The cost, in steps of [`Work`](crate::query::Work), of inspecting a document (which is seldom in a CPU cache), and of reading
 /// its key.
 pub(crate) const DOCUMENT_STEPS: usize = 10;
 pub(crate) const KEY_STEPS: usize = 100;
@@ -80,6 +80,7 @@ impl<'m> Moment<'m> {
         document: &Document,
         read: impl FnOnce(ValueRef<'_>) -> R,
     ) -> Result<R, Stop> {
+        self.evaluator.work.proceed(KEY_STEPS)?;
         data.visit(SlotId::from_key(&document.key), |keys| {
             let is_same = !document.is_replaced() || sabotage::is_on(Switch::ChangedDocumentsReturned);
             keys.get(&document.key, self.evaluator.now_ms).filter(|_| is_same).map(read).ok_or(Stop::Changed)
@@ -116,6 +117,7 @@ impl SearchContext<'_, '_, '_> {
         wanted: usize,
         mut work: impl FnMut(&Moment<'_>, &mut DataContext<'_, '_>) -> Result<R, Stop>,
     ) -> CommandResult<R> {
+        self.start_timeout(query)?;
         let start = self.call.reply.position();
         let mut now_ms = self.call.data.now_ms();
         let limit = self.limit;
@@ -136,7 +138,7 @@ impl SearchContext<'_, '_, '_> {
                     (index.watch(), *generation, index.memory_bytes(), index.statistics().documents == 0)
                 })?;
             let indexes = self.indexes;
-            let budget = Work::new(limit, bytes);
+            let budget = self.budget(bytes);
             let access = |read: &mut dyn FnMut(&Index)| {
                 let state = indexes.state.read();
                 state

@@ -162,6 +162,7 @@ impl<'a> Request<'a> {
         let mut bytes = 0;
         let mut checked_bytes = 0;
         for document in matches {
+            work.proceed(DOCUMENT_STEPS)?;
             let cell = property.read(moment, data, document)?;
             bytes += cell.bytes() + 2 * size_of::<(Cell, usize)>();
             check_growth(data, bytes, &mut checked_bytes)?;

@@ -228,6 +228,14 @@ fn a_bad_query_gets_an_error_whatever_its_bytes_are() {
 }
 
 #[test]
+fn work_that_was_paid_in_advance_still_ends_at_the_deadline() {
+    let work = Work::new(Limit::Usual, 0).until(Some(crate::Deadline::after_ms(0)));
+    assert!(work.afford(10, 100).is_ok(), "a small search does not read the clock");
+    let error = (0..1000).try_for_each(|_| work.proceed(100)).unwrap_err();
+    assert_eq!((error.to_string().as_str(), work.spend(1)), ("Timeout limit was reached", false));
+}
+
+#[test]
 fn the_definitions_are_in_the_first_slot() {
     assert_eq!(SlotId::from_key(crate::definitions::KEY), crate::definitions::FIRST_SLOT);
 }

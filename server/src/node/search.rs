@@ -1,6 +1,6 @@
 //! The node's side of search: permissions, memory, and the time allotted to building indexes.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -10,7 +10,7 @@ use holdfast_protocol::command_table::errors::{CommandError, RunAgain};
 use holdfast_protocol::command_table::{Flag, resolve};
 use holdfast_protocol::resp::as_client::write_request;
 use holdfast_protocol::resp::{Protocol, ReplyWriter};
-use holdfast_search::{Limit, Origin, SearchContext, SearchHandler};
+use holdfast_search::{Deadline, Limit, Origin, SearchContext, SearchHandler};
 use holdfast_storage::slots::{Indexer as _, Scratch};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{oneshot, watch};
@@ -67,7 +67,7 @@ impl Node {
     ) -> CommandResult {
         let check_prefix = self.prefix_check(session, call.arguments, call.data.database())?;
         let origin = Origin { client: session.info.id, at_ns: platform::monotonic_ns() };
-        self.run_search(call, run, Some(origin), Limit::Usual, &check_prefix)
+        self.run_search(call, run, Some(origin), Limit::Usual, &Cell::default(), &check_prefix)
     }
 
     /// Like [`Self::search`], for a request outside a transaction or script. A long search continues on
@@ -99,8 +99,13 @@ impl Node {
         } else {
             Limit::Brief(BRIEF_STEPS)
         };
-        let done = self.run_search(call, run, None, limit, &check_prefix);
+        let deadline = Cell::new(session.retry.search_deadline);
+        let done = self.run_search(call, run, None, limit, &deadline, &check_prefix);
         drop(check_prefix);
+        let deadline = deadline.get();
+        if let Err(CommandError::RunAgain(RunAgain::IndexNotReady | RunAgain::SearchTooLong)) = done {
+            session.retry.search_deadline = deadline;
+        }
         if done != Err(RunAgain::SearchTooLong.into()) {
             return done;
         }
@@ -122,9 +127,17 @@ impl Node {
         };
         session.retry.long_search = Some(Box::new(search));
         platform::spawn(async move {
-            let _permit = node.search.threads.acquire().await;
+            let permit = node.search.threads.acquire();
+            let _permit = match deadline {
+                None => permit.await,
+                Some(deadline) => match platform::within_ms(deadline.left_ms(), permit).await {
+                    Some(permit) => permit,
+                    // The request is retried, and then finds that its deadline has passed.
+                    None => return,
+                },
+            };
             let own = node.clone();
-            let search = move || own.search_at_length(&arguments, protocol, run, &is_cancelled);
+            let search = move || own.search_at_length(&arguments, protocol, run, deadline, &is_cancelled);
             if !sender.is_closed()
                 && let Ok(found) = platform::spawn_blocking(search).await
             {
@@ -140,6 +153,7 @@ impl Node {
         arguments: &[Vec<u8>],
         protocol: Protocol,
         run: SearchHandler,
+        deadline: Option<Deadline>,
         is_cancelled: &AtomicBool,
     ) -> Found {
         let began_ns = platform::monotonic_ns();
@@ -166,6 +180,7 @@ impl Node {
             run,
             None,
             Limit::Apart { has_left: is_cancelled, before_excluding: &before_excluding },
+            &Cell::new(deadline),
             &|prefix, _| {
                 prefixes.borrow_mut().push(prefix.to_owned());
                 Ok(())
@@ -197,6 +212,7 @@ impl Node {
         run: SearchHandler,
         origin: Option<Origin>,
         limit: Limit<'_>,
+        deadline: &Cell<Option<Deadline>>,
         check_prefix: &dyn Fn(&str, bool) -> CommandResult,
     ) -> CommandResult {
         if self.is_sharded() {
@@ -212,7 +228,16 @@ impl Node {
         };
         let indexes = &*self.search.indexes;
         let room_bytes = self.room_for_indexes();
-        run(&mut SearchContext { call, indexes, room_bytes, free_bytes, origin, limit, check_prefix })
+        run(&mut SearchContext {
+            call,
+            indexes,
+            room_bytes,
+            free_bytes,
+            origin,
+            limit,
+            deadline,
+            check_prefix,
+        })
     }
 
     /// Builds indexes for about `budget_us`, and frees idle cursors. Returns whether there is more to build.
@@ -298,6 +323,7 @@ mod tests {
             &words,
             super::Protocol::Resp2,
             holdfast_search::aggregate,
+            None,
             &is_cancelled,
         );
         assert!(found.reply.is_err(), "a search stops when its client has left");
@@ -328,7 +354,14 @@ mod tests {
                 databases: test.node.databases,
             };
             test.node
-                .run_search(call, holdfast_search::search, origin, super::Limit::Usual, &|_, _| Ok(()))
+                .run_search(
+                    call,
+                    holdfast_search::search,
+                    origin,
+                    super::Limit::Usual,
+                    &Default::default(),
+                    &|_, _| Ok(()),
+                )
                 .unwrap();
             assert_eq!(bytes, reply.as_bytes());
         }

@@ -77,6 +77,7 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
 #[cold]
 pub(super) fn forget(node: &Node, session: &mut Session) -> u64 {
     session.retry.deadline_ms = None;
+    session.retry.search_deadline = None;
     if let Some(wait) = session.retry.script_wait.take() {
         let now_ms = platform::monotonic_ms();
         node.diagnostics.long_waits.note(now_ms, now_ms - wait.began_ms);

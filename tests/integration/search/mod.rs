@@ -4,6 +4,7 @@ mod agent;
 mod commands;
 mod libraries;
 mod moments;
+mod timeouts;
 mod tools;
 mod upgrade;
 

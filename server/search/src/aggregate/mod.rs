@@ -22,7 +22,6 @@ use crate::cursors::{Cursor, Row, Rows};
 use crate::document::Document;
 use crate::moment::{KEY_STEPS, Moment, Stop};
 use crate::options::{SearchOptions, refused_in_known_words, unsupported};
-use crate::query::Work;
 use crate::schema::Schema;
 use crate::search::check_growth;
 use plan::{Plan, WithCursor};
@@ -42,7 +41,7 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     };
     let (mut total, mut rows) = context
         .at_one_moment(&schema, &plan.query, wanted, |moment, call| load(&plan, wanted, moment, call.data))?;
-    let work = Work::new(context.limit, rows.iter().map(Row::memory_bytes).sum());
+    let work = context.budget(rows.iter().map(Row::memory_bytes).sum());
     for step in &plan.steps {
         rows = step.run(rows, plan.width, &work)?;
         work.check()?;
@@ -132,6 +131,7 @@ fn load(
         rows.push(if needs_key {
             moment.read(data, document, |value| row_of(document, Some(value)))??
         } else {
+            moment.evaluator.work.proceed(KEY_STEPS)?;
             row_of(document, None)?
         });
     }

@@ -9,14 +9,23 @@ use holdfast_commands::geo::distance_m;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult, RunAgain};
 
 use super::syntax::{Condition, Pattern, Probe, Words};
+use crate::deadline::{Deadline, timed_out};
 use crate::document::{Document, Value};
 use crate::schema::{Flag, Kind, Schema};
 use crate::words::Analysed;
+
+/// A search with a deadline reads the clock after this many steps. So a small search never times out, even if
+/// a busy machine pauses it.
+const STEPS_BETWEEN_CLOCK_READINGS: usize = 50_000;
 
 /// The budget of work for one search, counted in steps. A step takes about 10 ns.
 pub(crate) struct Work<'w> {
     left: Cell<Option<usize>>,
     limit: Limit<'w>,
+    deadline: Option<Deadline>,
+    /// The steps that were done since the clock was last compared with the deadline.
+    untimed_steps: Cell<usize>,
+    is_late: Cell<bool>,
 }
 
 /// The conditions under which a search is aborted before it has used up its normal budget of work.
@@ -39,12 +48,39 @@ impl<'w> Work<'w> {
     /// Creates a budget that is usually enough for a few dozen passes over `bytes` bytes of memory.
     pub fn new(limit: Limit<'w>, bytes: usize) -> Self {
         let steps = if let Limit::Brief(steps) = limit { steps } else { 100_000_000 + 2 * bytes };
-        Self { left: Cell::new(Some(steps)), limit }
+        let (untimed_steps, is_late) = Default::default();
+        Self { left: Cell::new(Some(steps)), limit, deadline: None, untimed_steps, is_late }
+    }
+
+    /// Makes the budget count as used up once the deadline has passed.
+    pub fn until(self, deadline: Option<Deadline>) -> Self {
+        Self { deadline, ..self }
+    }
+
+    fn watch_deadline(&self, steps: usize) {
+        let Some(deadline) = self.deadline else { return };
+        self.untimed_steps.update(|untimed| untimed.saturating_add(steps));
+        if self.untimed_steps.get() >= STEPS_BETWEEN_CLOCK_READINGS {
+            self.untimed_steps.set(0);
+            if deadline.has_passed() {
+                self.is_late.set(true);
+                self.left.set(None);
+            }
+        }
+    }
+
+    /// Reports progress on work that [`Self::afford`] has already deducted. A long loop must call this unless
+    /// it spends steps itself, or else it would not notice the deadline.
+    pub fn proceed(&self, steps: usize) -> CommandResult {
+        self.watch_deadline(steps);
+        self.spend(0);
+        self.check()
     }
 
     /// Spends `steps` of the budget, and returns `false` if the budget is used up. Anything computed after
     /// that is wrong, and [`Self::check`] reports the error.
     pub fn spend(&self, steps: usize) -> bool {
+        self.watch_deadline(steps);
         let is_wanted = !matches!(self.limit, Limit::Apart { has_left, .. } if has_left.load(Relaxed));
         self.left.update(|left| left.filter(|_| is_wanted)?.checked_sub(steps));
         self.left.get().is_some()
@@ -57,6 +93,7 @@ impl<'w> Work<'w> {
     pub fn check(&self) -> CommandResult {
         match self.left.get() {
             Some(_) => Ok(()),
+            None if self.is_late.get() => Err(timed_out()),
             None if matches!(self.limit, Limit::Brief(_)) => Err(RunAgain::SearchTooLong.into()),
             None => Err(CommandError::err("the query takes too long. Use fewer or more specific conditions")),
         }

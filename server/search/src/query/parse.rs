@@ -32,6 +32,7 @@ pub(crate) struct Settings<'a> {
     is_dialect_2: bool,
     /// Words are not stemmed.
     is_verbatim: bool,
+    timeout_ms: Option<u64>,
     /// The name that SCORER gave, if that scorer is not supported. This is not an error yet, because redis-py
     /// sends SCORER even when it does not ask for scores.
     other_scorer: Option<&'a [u8]>,
@@ -48,9 +49,7 @@ impl<'a> Settings<'a> {
         match &word.to_ascii_uppercase()[..] {
             b"VERBATIM" => self.is_verbatim = true,
             b"LANGUAGE" => options.english()?,
-            // TIMEOUT is ignored. A search never returns partial results, so a time limit could only make it
-            // fail sooner.
-            b"TIMEOUT" => _ = options.count("TIMEOUT")?,
+            b"TIMEOUT" => self.timeout_ms = Some(options.count("TIMEOUT")? as u64).filter(|ms| *ms > 0),
             b"DIALECT" => match options.value_of("DIALECT")? {
                 dialect @ (b"1" | b"2") => self.is_dialect_2 = dialect == b"2",
                 dialect => {
@@ -119,7 +118,7 @@ impl<'a> Settings<'a> {
         match parser.tokens.0.trim_ascii() {
             [] => {
                 parser.distances.retain(|(name, _)| !name.is_empty());
-                Ok(Query { condition, nearest, distances: parser.distances })
+                Ok(Query { condition, nearest, distances: parser.distances, timeout_ms: self.timeout_ms })
             }
             _ => Err(parser.syntax("unexpected text after the end of the query")),
         }

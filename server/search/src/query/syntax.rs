@@ -15,6 +15,15 @@ pub(crate) struct Query {
     pub nearest: Option<(usize, Rc<Probe>)>,
     /// The distances that a command can return, by name.
     pub distances: Vec<(Vec<u8>, Rc<Probe>)>,
+    /// The value of TIMEOUT, unless it is absent or 0.
+    pub timeout_ms: Option<u64>,
+}
+
+impl Query {
+    /// The query that matches every document.
+    pub fn everything() -> Self {
+        Self { condition: Condition::EVERYTHING, nearest: None, distances: Vec::new(), timeout_ms: None }
+    }
 }
 
 /// The vector from which distances are measured.

@@ -197,6 +197,9 @@ pub struct RetryState {
     pub deadline_ms: Option<u64>,
     /// The search that the next request waits for. It is set only while the retry deadline is set.
     pub long_search: Option<Box<LongSearch>>,
+    /// When the TIMEOUT of the next request's search runs out. It is set only while the retry deadline is
+    /// set.
+    pub search_deadline: Option<holdfast_search::Deadline>,
     /// The next request's wait for long scripts. It is set only while the retry deadline is set.
     pub script_wait: Option<ScriptWait>,
     /// What MONITOR has shown of the current request.
