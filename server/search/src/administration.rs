@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_commands::context::CommandResult;
 use holdfast_ids::SlotId;
 use holdfast_json::Text;
 use holdfast_protocol::command_table::arguments::OptionReader;
@@ -11,11 +11,10 @@ use holdfast_storage::mutation::{DeleteReason, Mutation};
 
 use crate::context::SearchContext;
 use crate::definitions::{Definitions, Part};
-use crate::document::Document;
-use crate::index::Index;
-use crate::options::{refused_in_known_words, unsupported, utf8};
+use crate::estimate::least_bytes;
+use crate::options::{refused_in_known_words, shown, unsupported, utf8};
 use crate::query::Query;
-use crate::schema::Schema;
+use crate::schema::{Field, Schema};
 
 /// The maximum number of indexes. The test suite of redis-om alone creates more than 256.
 const INDEXES_MAX: usize = 4096;
@@ -53,60 +52,73 @@ pub fn create(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     check_size(&definitions, arguments)?;
     let schema = Schema::parse(name, &arguments[2..])?;
     context.check_access(&schema, false)?;
-    if context.free_bytes < u64::MAX {
-        let needed = estimated_bytes(context.call, &schema);
-        let free = context.free_bytes;
-        if needed > free {
-            let text = format!(
-                "OOM the index would take about {needed} bytes, but only {free} are left below 'maxmemory'"
-            );
-            return Err(CommandError::OwnLimit(text.into()));
-        }
-    }
-    let words: CommandResult<Vec<_>> =
-        arguments[2..].iter().map(|word| utf8(word).map(Text::string)).collect();
-    let words = Text::array(&words?);
+    check_memory(context, &schema, 0)?;
+    let words = as_json(&arguments[2..])?;
     context.call.data.note_changes_for_indexes();
     definitions.put(context.call.data, Part::Indexes, name, words)?;
     context.call.reply.ok();
     Ok(())
 }
 
-/// Estimates the memory of a new index from a sample of the keys.
-fn estimated_bytes(DataContext { data, rng, .. }: &mut DataContext<'_, '_>, schema: &Schema) -> u64 {
-    const SAMPLES: u64 = 256;
-    /// The sample is also limited by size, because some keys have megabytes of text.
-    const SAMPLED_BYTES_MAX: usize = 16 << 20;
-    let mut sample = Index::default();
-    let keys = data.key_count();
-    let mut drawn = 0;
-    // The number of keys sampled so far, and the memory of their terms, at two earlier points of the
-    // sampling.
-    let mut term_bytes = [(0, 0); 2];
-    while drawn < SAMPLES
-        && sample.memory_bytes() < SAMPLED_BYTES_MAX
-        && let Some(id) = data.slot_of_random_key(rng)
-    {
-        drawn += 1;
-        if drawn.is_power_of_two() {
-            term_bytes = [term_bytes[1], (drawn - 1, sample.memory_parts()[1])];
-        }
-        data.visit(id, |keys| {
-            let key = keys.random_key(rng, data.now_ms()).filter(|key| schema.covers(key))?;
-            let mut document = Document::read(schema, key, keys.peek(key, 0)?, None)?.ok()?;
-            // Make the key's name unique, so that a key that is sampled twice counts twice.
-            document.key = [key, &drawn.to_le_bytes()].concat().into();
-            sample.put(schema, &document.key.clone(), Some(document));
-            Some(())
-        });
+fn as_json(words: &[&[u8]]) -> CommandResult<Text> {
+    let words: CommandResult<Vec<_>> = words.iter().map(|word| utf8(word).map(Text::string)).collect();
+    Ok(Text::array(&words?))
+}
+
+/// Refuses an index that clearly does not fit below `maxmemory`. The new index replaces one that takes
+/// `replaced_bytes`.
+fn check_memory(
+    context: &mut SearchContext<'_, '_, '_>,
+    schema: &Schema,
+    replaced_bytes: u64,
+) -> CommandResult {
+    let free = context.free_bytes.saturating_add(replaced_bytes);
+    let needed = if free == u64::MAX { 0 } else { least_bytes(context.call, schema) };
+    if needed <= free {
+        return Ok(());
     }
-    // Many terms repeat, so their memory grows by a power of the number of keys (Heaps' law).
-    let [documents, terms] = sample.memory_parts().map(|bytes| bytes as f64);
-    let [(earlier, earlier_terms), _] = term_bytes;
-    let power = (terms / earlier_terms.max(1) as f64).log(drawn as f64 / earlier.max(1) as f64);
-    let factor = keys as f64 / drawn.max(1) as f64;
-    let entries = 4.0 * sample.terms_and_entries().1 as f64;
-    (documents * factor + (terms * factor.powf(power.min(1.0))).max(entries * factor)) as u64
+    let text = format!(
+        "OOM the index would take at least {needed} bytes, but only {free} are left below 'maxmemory'"
+    );
+    Err(CommandError::OwnLimit(text.into()))
+}
+
+/// FT.ALTER index SCHEMA ADD field type [options] …
+///
+/// The new fields are appended to the stored arguments of FT.CREATE, and the index is built again.
+pub fn alter(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
+    context.check_on()?;
+    let arguments = context.call.arguments;
+    let mut options = OptionReader::new(&arguments[2..]);
+    if !(options.takes("SCHEMA") && options.takes("ADD")) {
+        let word = options.next_word().unwrap_or_default();
+        return Err(unsupported(word, "in FT.ALTER, which needs SCHEMA ADD, followed by the new fields"));
+    }
+    let added = options.rest();
+    let (definitions, name) = find(context, arguments[1])?;
+    check_size(&definitions, added)?;
+    let old = definitions.schema(&name).ok_or_else(unknown_index)??;
+    let stored = definitions.words(&name).ok_or_else(unknown_index)?;
+    let words = Vec::from_iter(stored.iter().map(String::as_bytes).chain(added.iter().copied()));
+    // Parse the new fields alone, too. After the old fields, a word such as SORTABLE would be taken for an
+    // option of the last old field.
+    let head = ["ON", if old.is_of_json { "JSON" } else { "HASH" }, "SCHEMA"].map(str::as_bytes);
+    let alone = Schema::parse(&name, &[&head[..], added].concat())?;
+    let schema = Schema::parse(&name, &words)?;
+    let sources = |fields: &[Field]| Vec::from_iter(fields.iter().map(|field| field.source.clone()));
+    if sources(&schema.fields[old.fields.len()..]) != sources(&alone.fields) {
+        return Err(CommandError::err(format_args!(
+            "the field '{}' cannot be added first, because its name is also an option of the index's last field",
+            shown(added[0])
+        )));
+    }
+    let state = context.indexes.state.read();
+    let replaced_bytes = state.entries.get(&name).map_or(0, |entry| entry.index.memory_bytes() as u64);
+    drop(state);
+    check_memory(context, &schema, replaced_bytes)?;
+    definitions.replace_index(context.call.data, &name, as_json(&words)?)?;
+    context.call.reply.ok();
+    Ok(())
 }
 
 /// Returns the index definitions, and the name of the index that `name` refers to, if the client may read the

@@ -31,8 +31,6 @@ pub struct SearchContext<'a, 'c, 's> {
     pub call: &'a mut DataContext<'c, 's>,
     /// The node's indexes.
     pub indexes: &'a Indexes,
-    /// The memory in bytes that all indexes together may take. Building an index stops at this limit.
-    pub room_bytes: u64,
     /// Bytes of memory that a new index or cursor may take.
     pub free_bytes: u64,
     /// Identifies the transaction or script that runs the search; `None` if there is none. See
@@ -132,6 +130,7 @@ impl<'a> SearchContext<'a, '_, '_> {
                 let is_ready = match entry.stage {
                     Stage::Building(..) => sabotage::is_on(Switch::UnbuiltIndexSearched),
                     Stage::Built => true,
+                    Stage::Suspended => false,
                     Stage::TooLarge(_) => has_helped,
                 };
                 Some(is_ready.then(|| (read(entry), entry.lsn)))
@@ -147,7 +146,7 @@ impl<'a> SearchContext<'a, '_, '_> {
                 // The index may depend on this command's own changes, so waiting would not help.
                 Some(None) if data.has_changes() || !has_helped => {
                     let keys_max = if data.has_changes() { usize::MAX } else { HELPED_KEYS };
-                    self.indexes.build(data, Some(&schema.name), keys_max, self.room_bytes);
+                    self.indexes.build(data, Some(&schema.name), keys_max);
                     has_helped = true;
                 }
                 _ => return Err(RunAgain::IndexNotReady.into()),

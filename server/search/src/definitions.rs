@@ -99,8 +99,13 @@ impl Definitions {
         self.get(Part::Aliases, name).and_then(JsonRef::as_str).unwrap_or(name.into())
     }
 
+    /// The arguments after the name with which FT.CREATE would create this index.
+    pub(crate) fn words(&self, name: &str) -> Option<Vec<String>> {
+        self.get(Part::Indexes, name).map(strings)
+    }
+
     pub(crate) fn schema(&self, name: &str) -> Option<CommandResult<Schema>> {
-        let words = strings(self.get(Part::Indexes, name)?);
+        let words = self.words(name)?;
         Some(Schema::parse(name, &Vec::from_iter(words.iter().map(String::as_bytes))))
     }
 
@@ -120,6 +125,20 @@ impl Definitions {
         let empty = self.0.is_none().then(|| Text::parse(EMPTY.as_bytes()).expect("it is JSON"));
         let edits = empty.map(|empty| (Place::ROOT, empty)).into_iter().chain([(place(part, name), value)]);
         let edits = Vec::from_iter(edits.map(|(place, text)| (place, Edit::Put(Cow::Owned(text)))));
+        drop(self);
+        data.in_database(DatabaseId::INDEXES, |data| data.edit_json(KEY, &edits))
+    }
+
+    /// Replaces the definition of an existing index, and keeps its aliases. The index becomes the newest one,
+    /// so that its new fields do not crowd keys out of other indexes.
+    pub(crate) fn replace_index(
+        self,
+        data: &mut LockedSlots<'_>,
+        name: &str,
+        words: Text,
+    ) -> Result<(), Refusal> {
+        let edits =
+            [Edit::Remove, Edit::Put(Cow::Owned(words))].map(|edit| (place(Part::Indexes, name), edit));
         drop(self);
         data.in_database(DatabaseId::INDEXES, |data| data.edit_json(KEY, &edits))
     }

@@ -2,55 +2,119 @@
 //! data is enough to evaluate a query for the key.
 
 use std::borrow::Cow;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use holdfast_commands::geo::{GeoPosition, position};
-use holdfast_json::{Budget, JsonRef, Kind as JsonKind};
+use holdfast_json::{JsonRef, Kind as JsonKind};
 use holdfast_storage::number::parse_f64;
 use holdfast_storage::types::ValueRef;
 use smallvec::SmallVec;
 
 use crate::schema::{Field, Flag, Kind, Schema};
+use crate::sources::{Allowance, Failure, Source};
 use crate::vector::Vector;
 use crate::words::{Analysed, lower_case};
 
-/// The maximum total size in bytes of the indexed fields of one key. It is limited because every member of
-/// the shard splits these fields into words while it holds the slot's lock.
-pub(crate) const SOURCE_BYTES_MAX: usize = 8 << 20;
+/// A field with at least this many bytes is a *long field*. The next version of its document reuses the
+/// field's [`Value`] if the field has not changed.
+const LONG_BYTES: usize = 128;
 
 /// A tag or a word. Most terms are short enough to be stored inline, so comparing them causes no additional
 /// cache miss.
 pub(crate) type Term = SmallVec<[u8; 16]>;
 
-/// The values of one field. A path or an array can give several.
-#[derive(PartialEq)]
+/// A list that is cheap to clone. A single item, which is the usual case, needs no allocation.
+#[derive(Clone, PartialEq)]
+pub(crate) enum List<T> {
+    One(T),
+    Other(Arc<[T]>),
+}
+
+impl<T> Deref for List<T> {
+    type Target = [T];
+
+    fn deref(&self) -> &[T] {
+        match self {
+            Self::One(item) => std::slice::from_ref(item),
+            Self::Other(items) => items,
+        }
+    }
+}
+
+impl<T> FromIterator<T> for List<T> {
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
+        match SmallVec::<[T; 1]>::from_iter(items).into_inner() {
+            Ok([item]) => Self::One(item),
+            Err(items) => Self::Other(items.into_vec().into()),
+        }
+    }
+}
+
+/// The values of one field. A path or an array can give several. A clone shares their memory.
+#[derive(Clone, PartialEq)]
 pub(crate) enum Value {
     Missing,
     /// The field's tags. They are in lower case, unless the field is case-sensitive.
-    Tags(SmallVec<[Term; 1]>),
-    Numbers(SmallVec<[f64; 2]>),
-    Text(Analysed),
-    Places(SmallVec<[GeoPosition; 1]>),
+    Tags(List<Term>),
+    Numbers(List<f64>),
+    Text(Arc<Analysed>),
+    Places(List<GeoPosition>),
     /// The field's vectors, and their concatenated sketches. A sketch is a compressed form of a vector.
-    Vectors(Box<[Vector]>, Box<[u8]>),
+    Vectors(Arc<[Vector]>, Arc<[u8]>),
 }
 
+/// The approximate overhead of an allocation, in bytes.
+const BLOCK_BYTES: usize = 24;
+
 impl Value {
-    fn of_vectors(vectors: Box<[Vector]>) -> Self {
+    fn of_vectors(vectors: Arc<[Vector]>) -> Self {
         let mut sketches = Vec::new();
         vectors.iter().for_each(|vector| vector.add_sketch_to(&mut sketches));
         Self::Vectors(vectors, sketches.into())
     }
+
+    fn memory_bytes(&self) -> usize {
+        match self {
+            Self::Missing => 0,
+            Self::Tags(tags) => tags.iter().map(|tag| tag.len() + BLOCK_BYTES).sum(),
+            Self::Numbers(numbers) => size_of_val(&numbers[..]),
+            Self::Text(text) => text.bytes() + 2 * BLOCK_BYTES,
+            Self::Places(places) => size_of_val(&places[..]),
+            Self::Vectors(vectors, sketches) => {
+                let of_vectors: usize = vectors.iter().map(|vector| vector.bytes() + BLOCK_BYTES).sum();
+                of_vectors + sketches.len() + 3 * BLOCK_BYTES
+            }
+        }
+    }
+}
+
+/// What is needed to reuse the value of a long field: see [`LONG_BYTES`].
+#[derive(Clone, Copy)]
+struct LongField {
+    number: usize,
+    /// See [`Source::fingerprint`].
+    fingerprint: u128,
+    /// The field's share of [`Document::words`].
+    words: usize,
+    /// The memory of the field's value, in bytes.
+    bytes: usize,
 }
 
 /// The indexed data of one version of a key. Each change of the key creates a new `Document`.
 pub(crate) struct Document {
     pub key: Arc<[u8]>,
+    /// The document's number. The index sets it.
+    pub number: u32,
     /// The values of the fields, indexed by field number.
     pub values: Box<[Value]>,
     /// For each sortable tag or text field, the field's number and its first string.
-    sort_keys: Box<[(usize, Box<[u8]>)]>,
+    sort_keys: Box<[(usize, Arc<[u8]>)]>,
+    /// The long fields, in the order of their numbers.
+    long_fields: Box<[LongField]>,
+    /// The memory of `values`, in bytes.
+    value_bytes: usize,
     /// The time from which the key can match a query, in milliseconds since 1970. A field with an invalid
     /// value keeps the key from matching until that field expires. So this is the latest expiry time of such
     /// fields, or 0 if there are none.
@@ -61,98 +125,115 @@ pub(crate) struct Document {
     field_ends_ms: Box<[(usize, u64)]>,
     /// Number of words in all texts.
     pub words: usize,
-    /// The key's fields exceed [`SOURCE_BYTES_MAX`], or evaluating their paths exceeded the work budget. All
-    /// values then count as missing.
-    pub is_too_large: bool,
     /// Whether the key has changed since this document was read from it. The flag is set and read only while
     /// the key's slot is locked.
     is_replaced: AtomicBool,
 }
 
-/// Why a key's values are not indexed.
-enum Flaw {
-    TooLarge,
-    Invalid(Cow<'static, str>),
-}
+/// Why a value does not suit its field.
+type Flaw = Cow<'static, str>;
 
-impl<T: Into<Cow<'static, str>>> From<T> for Flaw {
-    fn from(why: T) -> Self {
-        Self::Invalid(why.into())
-    }
+/// A key with its value, as it is stored in its slot.
+#[derive(Clone, Copy)]
+pub(crate) struct StoredKey<'v> {
+    pub key: &'v [u8],
+    pub value: ValueRef<'v>,
+    pub expiry_ms: Option<u64>,
 }
 
 /// Gathers the parts of a document.
 struct Reader<'s> {
     schema: &'s Schema,
-    sort_keys: Vec<(usize, Box<[u8]>)>,
+    sort_keys: Vec<(usize, Arc<[u8]>)>,
+    long_fields: Vec<LongField>,
     words: usize,
-    bytes: usize,
+    value_bytes: usize,
 }
 
 impl Document {
-    /// Reads a key that has one of the index's prefixes. Returns `None` if the key has another type. An error
-    /// means that the key is not indexed, and says which value does not suit its field.
+    /// Reads a key as if no other index covered it. Returns `None` if the index is for another type of key.
     pub fn read(
         schema: &Schema,
         key: &[u8],
         value: ValueRef<'_>,
         expiry_ms: Option<u64>,
-    ) -> Option<Result<Self, String>> {
-        let mut reader = Reader { schema, sort_keys: Vec::new(), words: 0, bytes: 0 };
+    ) -> Option<Result<Self, Failure>> {
+        let stored = StoredKey { key, value, expiry_ms };
+        let sources = Allowance::new(value).draw(schema)?;
+        Some(sources.and_then(|sources| Self::of_sources(schema, stored, &sources, || None)))
+    }
+
+    /// Makes the document for a key. `previous` returns the document that the same index holds for the key
+    /// now. It is called only if the key has a long field.
+    pub fn of_sources(
+        schema: &Schema,
+        StoredKey { key, value, expiry_ms }: StoredKey<'_>,
+        sources: &[Source<'_>],
+        previous: impl FnOnce() -> Option<Arc<Self>>,
+    ) -> Result<Self, Failure> {
         let mut end_ms = expiry_ms.unwrap_or(u64::MAX);
         let mut field_ends_ms = Vec::new();
-        let mut budget = Budget::default();
-        match (value, schema.is_of_json) {
-            (ValueRef::Hash(hash), false) => end_ms = end_ms.min(hash.end_ms().unwrap_or(u64::MAX)),
-            (ValueRef::Json(json), true) => budget.grant(json.root()),
-            _ => return None,
-        }
-        let mut values = Vec::with_capacity(schema.fields.len());
-        let mut is_too_large = false;
-        let mut start_ms = 0;
-        for (number, field) in schema.fields.iter().enumerate() {
-            let read = match (value, &field.path) {
-                (ValueRef::Json(json), Some(path)) => match path.values(json.root(), &mut budget) {
-                    Ok(found) => reader.of_json(number, &found),
-                    Err(_) => Err(Flaw::TooLarge),
-                },
-                (ValueRef::Hash(hash), _) => {
-                    let name = field.source.as_bytes();
-                    if hash.volatile_len() > 0 {
-                        field_ends_ms.extend(hash.expiry_ms(name).map(|at_ms| (number, at_ms)));
-                    }
-                    hash.get(name).map_or(Ok(Value::Missing), |bytes| reader.of_hash(number, bytes))
-                }
-                _ => unreachable!("the type was checked"),
-            };
-            match read {
-                Ok(value) => values.push(value),
-                Err(Flaw::Invalid(_))
-                    if let Some(&(own, at_ms)) = field_ends_ms.last()
-                        && own == number =>
-                {
-                    start_ms = at_ms.max(start_ms);
-                    values.push(Value::Missing);
-                }
-                Err(Flaw::Invalid(why)) => return Some(Err(format!("in the field '{}', {why}", field.name))),
-                Err(Flaw::TooLarge) => {
-                    values = schema.fields.iter().map(|_| Value::Missing).collect();
-                    is_too_large = true;
-                    break;
-                }
+        if let ValueRef::Hash(hash) = value {
+            end_ms = end_ms.min(hash.end_ms().unwrap_or(u64::MAX));
+            for (number, field) in schema.fields.iter().enumerate().filter(|_| hash.volatile_len() > 0) {
+                field_ends_ms.extend(hash.expiry_ms(field.source.as_bytes()).map(|at_ms| (number, at_ms)));
             }
         }
-        Some(Ok(Self {
+        let mut reader =
+            Reader { schema, sort_keys: Vec::new(), long_fields: Vec::new(), words: 0, value_bytes: 0 };
+        let mut values = vec![Value::Missing; sources.len()];
+        let mut start_ms = 0;
+        let mut store = |number: usize, read: Result<Value, Flaw>| {
+            match (read, field_ends_ms.iter().find(|(own, _)| *own == number)) {
+                (Ok(value), _) => values[number] = value,
+                (Err(_), Some((_, at_ms))) => start_ms = start_ms.max(*at_ms),
+                (Err(why), None) => {
+                    let name = &schema.fields[number].name;
+                    return Err(Failure::Invalid(format!("in the field '{name}', {why}")));
+                }
+            }
+            Ok(())
+        };
+        // The long fields are read last. A key with an invalid value has no document whose values could be
+        // reused, so each of its updates would otherwise split its texts into words in vain.
+        let mut long_fields = SmallVec::<[usize; 8]>::new();
+        for (number, source) in sources.iter().enumerate() {
+            if source.bytes() < LONG_BYTES {
+                store(number, reader.of_source(number, source))?;
+            } else {
+                long_fields.push(number);
+            }
+        }
+        let previous = if long_fields.is_empty() { None } else { previous() };
+        for number in long_fields {
+            store(number, reader.of_long_source(number, &sources[number], previous.as_deref()))?;
+        }
+        Ok(Self {
             key: key.into(),
+            number: 0,
             values: values.into(),
             sort_keys: reader.sort_keys.into(),
+            long_fields: reader.long_fields.into(),
+            value_bytes: reader.value_bytes,
             start_ms,
             end_ms,
             field_ends_ms: field_ends_ms.into(),
             words: reader.words,
-            is_too_large,
             is_replaced: AtomicBool::new(false),
-        }))
+        })
+    }
+
+    fn long_field(&self, number: usize) -> Option<&LongField> {
+        let position = self.long_fields.binary_search_by_key(&number, |field| field.number).ok()?;
+        Some(&self.long_fields[position])
+    }
+
+    /// Whether a field has the same values in both documents. Long fields are not read for this.
+    pub fn has_same_values(&self, other: &Self, field: usize) -> bool {
+        match (self.long_field(field), other.long_field(field)) {
+            (Some(own), Some(other)) => own.fingerprint == other.fingerprint,
+            _ => self.values[field] == other.values[field],
+        }
     }
 
     pub fn is_live(&self, now_ms: u64) -> bool {
@@ -192,38 +273,54 @@ impl Document {
     /// About how many bytes of memory the document takes, including its entries in the index's tables.
     pub fn memory_bytes(&self) -> usize {
         const ENTRY_BYTES: usize = 96;
-        const BLOCK_BYTES: usize = 24;
-        let of_value = |value: &Value| match value {
-            Value::Missing => 0,
-            Value::Tags(tags) => tags.iter().map(|tag| tag.len() + BLOCK_BYTES).sum(),
-            Value::Numbers(numbers) => size_of_val(&numbers[..]),
-            Value::Text(text) => text.bytes(),
-            Value::Places(places) => size_of_val(&places[..]),
-            Value::Vectors(vectors, sketches) => {
-                let of_vectors: usize = vectors.iter().map(|vector| vector.bytes() + BLOCK_BYTES).sum();
-                of_vectors + sketches.len() + 2 * BLOCK_BYTES
-            }
-        };
-        let of_values: usize = self.values.iter().map(|value| size_of::<Value>() + of_value(value)).sum();
+        let of_values = self.value_bytes + size_of_val(&*self.values) + size_of_val(&*self.long_fields);
         let of_sorting: usize = self.sort_keys.iter().map(|(_, key)| key.len() + 2 * BLOCK_BYTES).sum();
         size_of::<Self>() + ENTRY_BYTES + self.key.len() + of_values + of_sorting
     }
 }
 
 impl Reader<'_> {
-    fn count(&mut self, bytes: usize) -> Result<(), Flaw> {
-        self.bytes += bytes;
-        if self.bytes > SOURCE_BYTES_MAX { Err(Flaw::TooLarge) } else { Ok(()) }
+    /// Reads a long field, unless `previous` has the same contents in that field.
+    fn of_long_source(
+        &mut self,
+        number: usize,
+        source: &Source<'_>,
+        previous: Option<&Document>,
+    ) -> Result<Value, Flaw> {
+        let fingerprint = source.fingerprint();
+        if let Some(previous) = previous
+            && let Some(known) = previous.long_field(number).filter(|known| known.fingerprint == fingerprint)
+        {
+            self.sort_keys.extend(previous.sort_keys.iter().find(|(own, _)| *own == number).cloned());
+            self.long_fields.push(*known);
+            self.words += known.words;
+            self.value_bytes += known.bytes;
+            return Ok(previous.values[number].clone());
+        }
+        let (words_before, bytes_before) = (self.words, self.value_bytes);
+        let value = self.of_source(number, source)?;
+        let (words, bytes) = (self.words - words_before, self.value_bytes - bytes_before);
+        self.long_fields.push(LongField { number, fingerprint, words, bytes });
+        Ok(value)
+    }
+
+    fn of_source(&mut self, number: usize, source: &Source<'_>) -> Result<Value, Flaw> {
+        let value = match source {
+            Source::Missing => Value::Missing,
+            Source::HashField(bytes) => self.of_hash(number, bytes)?,
+            Source::Json(found) => self.of_json(number, found)?,
+        };
+        self.value_bytes += value.memory_bytes();
+        Ok(value)
     }
 
     fn of_hash(&mut self, number: usize, bytes: &[u8]) -> Result<Value, Flaw> {
-        self.count(bytes.len())?;
         match &self.schema.fields[number].kind {
             // redis-om writes an empty string for a number that is absent, and the search module reads it as
             // 0.
-            Kind::Numeric if bytes.is_empty() => Ok(Value::Numbers([0.0][..].into())),
+            Kind::Numeric if bytes.is_empty() => Ok(Value::Numbers(List::One(0.0))),
             Kind::Numeric => {
-                Ok(Value::Numbers([parse_f64(bytes).ok_or("the value is not a number")?][..].into()))
+                Ok(Value::Numbers(List::One(parse_f64(bytes).ok_or("the value is not a number")?)))
             }
             Kind::Vector(space) => Ok(Value::of_vectors([space.decode(bytes)?].into())),
             _ => self.of_strings(number, &[bytes]),
@@ -231,10 +328,6 @@ impl Reader<'_> {
     }
 
     fn of_json(&mut self, number: usize, found: &[JsonRef<'_>]) -> Result<Value, Flaw> {
-        if found.is_empty() {
-            return Ok(Value::Missing);
-        }
-        self.count(found.iter().map(|value| value.text_bytes()).sum())?;
         let is_null = |value: &JsonRef<'_>| value.kind() == JsonKind::Null;
         let as_number = |value: JsonRef<'_>| {
             value.as_number().map(|number| number.to_f64()).ok_or("a value is not a number")
@@ -273,14 +366,18 @@ impl Reader<'_> {
         let field = &self.schema.fields[number];
         if let Some(first) = strings.first().filter(|_| field.has(Flag::Sortable)) {
             let is_kept = field.has(Flag::Unnormalized);
-            self.sort_keys.push((number, if is_kept { (*first).into() } else { lower_case(first) }));
+            self.sort_keys.push((number, if is_kept { (*first).into() } else { lower_case(first).into() }));
         }
         Ok(match field.kind {
             Kind::Tag { separator } => {
                 let tags = strings.iter().flat_map(|string| string.split(|byte| Some(*byte) == separator));
                 let tags =
                     tags.map(<[u8]>::trim_ascii).filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty));
-                Value::Tags(tags.map(|tag| Term::from_slice(&normal_tag(field, tag))).collect())
+                // A stored tag takes twelve times the memory of "a,", so a long list must not repeat its
+                // tags.
+                let mut seen = foldhash::HashSet::default();
+                let tags = tags.enumerate().filter(|(count, tag)| *count < 64 || seen.insert(*tag));
+                Value::Tags(tags.map(|(_, tag)| Term::from_slice(&normal_tag(field, tag))).collect())
             }
             Kind::Text { .. } => {
                 let mut text = Analysed::default();
@@ -291,7 +388,7 @@ impl Reader<'_> {
                         self.words += text.add(string, &self.schema.stopwords, !field.has(Flag::NoStem))
                     }
                 }
-                Value::Text(text.finish())
+                Value::Text(Arc::new(text.finish()))
             }
             Kind::Geo => {
                 let places: Option<_> = strings.iter().map(|string| place(string)).collect();

@@ -1,5 +1,5 @@
-//! All indexes of a node. They follow the changes of the slots, and are built slot by slot after FT.CREATE, a
-//! start or a full copy.
+//! All indexes of a node, and the stage that each one is in. [`crate::publish`] makes the indexes follow the
+//! changes of the slots, and [`crate::build`] fills them after FT.CREATE, a start or a full copy.
 //!
 //! One lock guards all indexes, so a transaction changes them atomically. This lock is taken while slots are
 //! locked, so a thread that holds it must never wait for a slot.
@@ -10,31 +10,35 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use arc_swap::ArcSwap;
 use holdfast_commands::context::CommandResult;
-use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
+use holdfast_ids::{Lsn, SLOT_COUNT, SlotId};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::platform::locks::{Mutex, RwLock};
-use holdfast_storage::slots::{Indexer, LockedSlots, Slot, SlotChanges};
 use holdfast_storage::types::deferred_free::free_later;
 
+use crate::catalog::Catalog;
 use crate::cursors::{Cursor, Cursors};
 use crate::definitions::{Definitions, FIRST_SLOT, Part};
-use crate::document::{Document, SOURCE_BYTES_MAX};
+use crate::document::Document;
 use crate::index::Index;
 use crate::options::shown;
 use crate::schema::Schema;
+use crate::sources::Failure;
 
-/// The approximate number of keys that the index builder reads each time it locks a slot.
-const KEYS_PER_VISIT: usize = if cfg!(test) { 2 } else { 64 };
+/// A write or the builder puts the documents that it has read into the indexes once they take this many
+/// bytes.
+pub(crate) const PENDING_BYTES_MAX: usize = 8 << 20;
 
 /// The indexes of a node.
 pub struct Indexes {
     /// Whether search is enabled. If it is not, index definitions can only be removed.
     pub(crate) is_on: bool,
     pub(crate) state: RwLock<State>,
-    /// The schemas of the indexes in `state`. A write uses these to parse its documents before it takes the
-    /// lock of `state`.
-    schemas: ArcSwap<Vec<Arc<Schema>>>,
+    /// The same catalog as in `state`. A write uses it to read its documents before it takes the lock of
+    /// `state`.
+    pub(crate) catalog: ArcSwap<Catalog>,
     pub(crate) cursors: Mutex<Cursors>,
+    /// See [`Self::set_room`].
+    room_bytes: AtomicU64,
     index_bytes: AtomicU64,
     cursor_bytes: AtomicU64,
 }
@@ -43,9 +47,11 @@ pub struct Indexes {
 pub(crate) struct State {
     pub definitions: Definitions,
     pub entries: BTreeMap<String, Entry>,
+    /// The schemas of `entries`.
+    pub catalog: Arc<Catalog>,
+    pub passes: Passes,
     /// A transaction or script has put its changes into the indexes, and may still be rolled back.
     pub has_uncommitted: bool,
-    generations: u64,
 }
 
 /// One index, and the state of its build.
@@ -58,24 +64,92 @@ pub(crate) struct Entry {
     pub generation: u64,
     /// The LSN at the end of the newest change that the index contains.
     pub lsn: Lsn,
-    /// The number of writes that were not indexed because a value does not suit its field. `last_failure` has
-    /// the key and the reason of the last one.
+    /// The number of writes that were not indexed. `last_failure` has the key and the reason of the last one.
     pub failures: u64,
     pub last_failure: Option<(String, String)>,
+    /// A key has failed with [`Failure::CrowdedOut`], and may fit once another index is removed.
+    has_crowded_out_keys: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
-    /// The index is being built. Reading continues at this slot, and at this cursor within the slot.
-    Building(SlotId, u64),
+    /// The index follows all writes, and this pass adds the keys that existed before.
+    Building(PassId),
     Built,
-    /// The index is empty, because all indexes together needed this many bytes, which was more than the
-    /// available memory.
+    /// The index is empty and ignores writes, because one transaction or script would have filled the memory
+    /// through it. The builder starts again at its next turn.
+    Suspended,
+    /// The index is empty and ignores writes, because all indexes together needed this many bytes, which was
+    /// more than the available memory.
     TooLarge(u64),
 }
 
 impl Stage {
-    const FIRST: Self = Self::Building(FIRST_SLOT, 0);
+    pub fn follows_writes(self) -> bool {
+        matches!(self, Self::Building(_) | Self::Built)
+    }
+}
+
+/// Identifies a [`Pass`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct PassId(u64);
+
+/// A place in the keys of all slots.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    pub slot: SlotId,
+    /// The cursor of a scan within the slot.
+    pub cursor: u64,
+}
+
+impl Position {
+    pub const FIRST: Self = Self { slot: FIRST_SLOT, cursor: 0 };
+}
+
+/// One pass over all keys. It builds all indexes that were waiting when it began.
+#[derive(Clone, Copy)]
+pub(crate) struct Pass {
+    /// Where reading continues.
+    pub next: Position,
+    /// The LSN at the end of the newest change in the slots that have been read.
+    pub lsn: Lsn,
+}
+
+/// The passes that are under way.
+#[derive(Default)]
+pub(crate) struct Passes {
+    pub by_id: BTreeMap<PassId, Pass>,
+    /// A number that grows whenever an index is added, removed or cleared.
+    pub version: u64,
+}
+
+impl Passes {
+    fn next_version(&mut self) -> u64 {
+        self.version += 1;
+        self.version
+    }
+
+    /// The stage of an index whose build has not begun. All such indexes share one pass.
+    fn first_stage(&mut self) -> Stage {
+        let waiting = self.by_id.iter().find(|(_, pass)| pass.next == Position::FIRST).map(|(id, _)| *id);
+        let id = waiting.unwrap_or_else(|| PassId(self.next_version()));
+        self.by_id.insert(id, Pass { next: Position::FIRST, lsn: Lsn::ZERO });
+        Stage::Building(id)
+    }
+
+    /// Where the build of an index in this stage continues, if the index is being built.
+    pub fn position(&self, stage: Stage) -> Option<Position> {
+        let Stage::Building(id) = stage else { return None };
+        Some(self.by_id[&id].next)
+    }
+}
+
+impl State {
+    /// Forgets the passes that no index needs any more.
+    pub fn prune_passes(&mut self) {
+        let entries = &self.entries;
+        self.passes.by_id.retain(|id, _| entries.values().any(|entry| entry.stage == Stage::Building(*id)));
+    }
 }
 
 /// An index, for INFO.
@@ -90,72 +164,43 @@ pub struct IndexStatus {
 
 /// The result of reading a key for an index: its document, the reason why it cannot be indexed, or `None` if
 /// there is nothing to index.
-type Read = Option<Result<Document, String>>;
-/// The keys of a slot that an index covers, each with the result of reading it.
-type Found = Vec<(Box<[u8]>, Read)>;
+pub(crate) type Read = Option<Result<Document, Failure>>;
+
+/// About how many bytes of memory the result of reading a key takes while it waits to be put into its index.
+pub(crate) fn pending_bytes(read: &Read) -> usize {
+    size_of::<Read>() + read.iter().flatten().map(Document::memory_bytes).sum::<usize>()
+}
 
 impl Entry {
-    fn put(&mut self, key: &[u8], read: Read) {
-        let document = read.and_then(|read| {
-            let flaw =
-                |why| (self.failures, self.last_failure) = (self.failures + 1, Some((shown(key), why)));
-            read.map_err(flaw).ok()
-        });
-        self.index.put(&self.schema, key, document);
+    fn new(schema: Schema, passes: &mut Passes) -> Self {
+        Self {
+            schema: Arc::new(schema),
+            index: Index::default(),
+            stage: passes.first_stage(),
+            generation: passes.next_version(),
+            lsn: Lsn::ZERO,
+            failures: 0,
+            last_failure: None,
+            has_crowded_out_keys: false,
+        }
     }
 
-    fn begin_anew(&mut self, stage: Stage, generations: &mut u64) {
-        let bytes = self.index.memory_bytes();
-        let index = std::mem::take(&mut self.index);
-        free_later(index, bytes);
-        *generations += 1;
-        // Reset the LSN, because the log may have been truncated below the old one. The rebuild reads all
-        // slots again, and finds the right LSN there.
-        self.lsn = Lsn::ZERO;
-        self.stage = stage;
-        self.generation = *generations;
-        self.failures = 0;
-        self.last_failure = None;
-    }
-
-    /// Returns a live key that is too large to be indexed, if there is one.
-    fn too_large_key(&self, now_ms: u64) -> Option<&[u8]> {
-        let mut documents = self.index.table.documents(self.index.too_large.iter());
-        documents.find(|(_, document)| document.is_live(now_ms)).map(|(_, document)| &*document.key)
-    }
-
-    /// Why the index cannot be searched until an operator acts, and the remedy. Every user may read this text
-    /// in INFO, so the text names no key.
-    fn problem(&self, now_ms: u64) -> Option<(String, &'static str)> {
-        let (what, remedy) = match self.stage {
-            Stage::TooLarge(bytes) => (
-                format!(
-                    "does not fit into memory: building it stopped when all indexes together took {bytes} \
-                     bytes"
-                ),
-                "raise maxmemory, or remove an index with FT.DROPINDEX",
-            ),
-            _ => (
-                self.too_large_key(now_ms).map(|_| {
-                    format!("cannot index a key whose indexed fields have more than {SOURCE_BYTES_MAX} bytes")
-                })?,
-                "shorten or delete the key that FT.INFO names",
-            ),
-        };
-        Some((format!("the index '{}' {what}", shown(self.schema.name.as_bytes())), remedy))
+    /// Why the index cannot be searched until an operator acts, and the remedy.
+    fn problem(&self) -> Option<(String, &'static str)> {
+        let Stage::TooLarge(bytes) = self.stage else { return None };
+        let what = format!(
+            "the index '{}' does not fit into memory: building it stopped when all indexes together took \
+             {bytes} bytes",
+            shown(self.schema.name.as_bytes())
+        );
+        Some((what, "raise maxmemory, or remove an index with FT.DROPINDEX"))
     }
 
     /// Checks that a search of this index would return complete results.
-    pub fn check(&self, now_ms: u64) -> CommandResult {
-        match (self.problem(now_ms), self.too_large_key(now_ms)) {
-            (None, _) => Ok(()),
-            (Some((what, _)), Some(key)) => {
-                Err(CommandError::err(format_args!("{what}. Shorten or delete the key '{}'", shown(key))))
-            }
-            (Some((what, remedy)), None) => {
-                Err(CommandError::err(format_args!("{what}. To search this index, {remedy}")))
-            }
-        }
+    pub fn check(&self) -> CommandResult {
+        self.problem().map_or(Ok(()), |(what, remedy)| {
+            Err(CommandError::err(format_args!("{what}. To search this index, {remedy}")))
+        })
     }
 }
 
@@ -163,22 +208,73 @@ impl Indexes {
     /// Creates an empty set of indexes. The definitions come from the slots: see
     /// [`Slots::set_indexer`](holdfast_storage::slots::Slots::set_indexer).
     pub fn new(is_on: bool) -> Self {
-        let (state, schemas, cursors) = Default::default();
+        let (state, catalog, cursors) = Default::default();
         Self {
             is_on,
             state,
-            schemas,
+            catalog,
             cursors,
+            room_bytes: AtomicU64::new(u64::MAX),
             index_bytes: AtomicU64::new(0),
             cursor_bytes: AtomicU64::new(0),
         }
     }
 
-    /// Applies `change` to an index, and updates the total memory usage of the indexes.
-    fn counting(&self, entry: &mut Entry, change: impl FnOnce(&mut Entry)) {
+    /// Sets the memory in bytes that all indexes together may take. `u64::MAX` means no limit.
+    pub fn set_room(&self, bytes: u64) {
+        self.room_bytes.store(bytes, Relaxed);
+    }
+
+    pub(crate) fn room_bytes(&self) -> u64 {
+        self.room_bytes.load(Relaxed)
+    }
+
+    /// Bytes of memory of all indexes, without their cursors.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        self.index_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn cursor_bytes(&self) -> u64 {
+        self.cursor_bytes.load(Relaxed)
+    }
+
+    /// Puts the result of reading a key into an index. A key that cannot be indexed is removed from the
+    /// index, and counted as a failure.
+    pub(crate) fn put(&self, entry: &mut Entry, key: &[u8], read: Read) {
+        debug_assert!(entry.stage.follows_writes(), "an index in stage {:?} stays empty", entry.stage);
+        if let Some(Err(failure)) = &read {
+            entry.failures += 1;
+            entry.last_failure = Some((shown(key), failure.to_string()));
+            entry.has_crowded_out_keys |= *failure == Failure::CrowdedOut;
+        }
+        // One document gets only a part of the remaining room, so that it leaves enough for other keys.
+        let posting_bytes_max = match self.room_bytes() {
+            u64::MAX => usize::MAX,
+            room_bytes => room_bytes.saturating_sub(self.index_bytes()) as usize / 4,
+        };
         let before = entry.index.memory_bytes() as u64;
-        change(entry);
+        entry.index.put_within(&entry.schema, key, read.and_then(Result::ok), posting_bytes_max);
         self.index_bytes.fetch_add((entry.index.memory_bytes() as u64).wrapping_sub(before), Relaxed);
+    }
+
+    /// Empties an index, and puts it into this stage.
+    pub(crate) fn clear(&self, entry: &mut Entry, stage: Stage, passes: &mut Passes) {
+        let bytes = entry.index.memory_bytes();
+        free_later(std::mem::take(&mut entry.index), bytes);
+        self.index_bytes.fetch_sub(bytes as u64, Relaxed);
+        // Reset the LSN, because the log may have been truncated below the old one. The rebuild reads all
+        // slots again, and finds the right LSN there.
+        entry.lsn = Lsn::ZERO;
+        entry.stage = stage;
+        entry.generation = passes.next_version();
+        entry.failures = 0;
+        entry.last_failure = None;
+        entry.has_crowded_out_keys = false;
+    }
+
+    /// Empties an index, so that it is built again.
+    pub(crate) fn rebuild(&self, entry: &mut Entry, passes: &mut Passes) {
+        self.clear(entry, passes.first_stage(), passes);
     }
 
     pub(crate) fn with_cursors<R>(&self, work: impl FnOnce(&mut Cursors) -> R) -> R {
@@ -208,249 +304,58 @@ impl Indexes {
     }
 
     /// All indexes, by name.
-    pub fn statuses(&self, now_ms: u64) -> Vec<IndexStatus> {
+    pub fn statuses(&self) -> Vec<IndexStatus> {
+        let state = self.state.read();
         let status = |entry: &Entry| IndexStatus {
             documents: entry.index.statistics().documents,
-            percent_built: match entry.stage {
-                Stage::Building(slot, _) => slot.index() * 100 / usize::from(SLOT_COUNT),
-                Stage::Built => 100,
-                Stage::TooLarge(_) => 0,
+            percent_built: match state.passes.position(entry.stage) {
+                Some(next) => next.slot.index() * 100 / usize::from(SLOT_COUNT),
+                None if entry.stage == Stage::Built => 100,
+                None => 0,
             },
-            problem: entry.problem(now_ms),
+            problem: entry.problem(),
         };
-        self.state.read().entries.values().map(status).collect()
+        state.entries.values().map(status).collect()
     }
 
-    /// Switches to new index definitions. An index whose definition is unchanged keeps its contents.
-    fn redefine(&self, state: &mut State, definitions: Definitions) {
+    /// Switches to new index definitions.
+    pub(crate) fn redefine(&self, state: &mut State, definitions: Definitions) {
         let before = std::mem::replace(&mut state.definitions, definitions);
-        let State { definitions, entries, generations, .. } = state;
-        entries.retain(|name, entry| {
-            let [old, new] = [&before, &*definitions].map(|version| version.get(Part::Indexes, name));
-            let stays = old.zip(new).is_some_and(|(old, new)| old.is_same(new));
-            if !stays {
-                self.cursors.lock().end_those_of(&entry.schema);
-                self.counting(entry, |entry| entry.begin_anew(Stage::FIRST, generations));
-            }
-            stays
-        });
-        for (name, _) in definitions.entries(Part::Indexes).filter(|_| self.is_on) {
-            match (!entries.contains_key(&*name)).then(|| definitions.schema(&name)).flatten() {
-                None => {}
-                Some(Err(error)) => {
-                    tracing::error!(%name, %error, "the definition of an index cannot be read")
-                }
-                Some(Ok(schema)) => {
-                    *generations += 1;
-                    let schema = Arc::new(schema);
-                    let index = Index::default();
-                    let generation = *generations;
-                    let stage = Stage::FIRST;
-                    let lsn = Lsn::ZERO;
-                    entries.insert(
-                        name.into(),
-                        Entry { schema, index, stage, generation, lsn, failures: 0, last_failure: None },
-                    );
-                }
-            }
-        }
-        self.schemas.store(Arc::new(entries.values().map(|entry| entry.schema.clone()).collect()));
-    }
-
-    /// Whether an index waits to be built. `room_bytes` is the memory that all indexes together may take.
-    pub fn has_unbuilt(&self, room_bytes: u64) -> bool {
-        !self.schemas.load().is_empty() && self.next_unbuilt(None, room_bytes).is_some()
-    }
-
-    /// Returns the position at which to continue building the index with this name, or any unbuilt index if
-    /// `name` is `None`. An index that was too large is retried when clearly more memory is available.
-    fn next_unbuilt(&self, name: Option<&str>, room_bytes: u64) -> Option<Walk> {
-        let state = self.state.read();
-        let is_due = |entry: &&Entry| match entry.stage {
-            Stage::Building(..) => true,
-            Stage::Built => false,
-            Stage::TooLarge(bytes) => room_bytes > bytes + bytes / 4,
-        };
-        let entry = match name {
-            Some(name) => state.entries.get(name).filter(is_due),
-            None => state.entries.values().find(is_due),
-        };
-        entry.map(|entry| {
-            let schema = entry.schema.clone();
-            let generation = entry.generation;
-            let from = entry.stage;
-            let next = if let Stage::TooLarge(_) = from { Stage::FIRST } else { from };
-            Walk { schema, generation, from, next, lsn: Lsn::ZERO, is_uncommitted: false }
-        })
-    }
-
-    /// Continues building the index with this name, or any unbuilt index if `name` is `None`, by reading
-    /// about `keys_max` keys. Returns `false` if it had to stop because another command has locked a slot.
-    /// Several threads may call this at the same time.
-    pub fn build(
-        &self,
-        data: &mut LockedSlots<'_>,
-        name: Option<&str>,
-        keys_max: usize,
-        room_bytes: u64,
-    ) -> bool {
-        /// Visiting this many empty slots takes as long as reading one key.
-        const VISITS_PER_KEY: usize = 8;
-        let mut visits = 0;
-        while visits / VISITS_PER_KEY < keys_max
-            && let Some(mut walk) = self.next_unbuilt(name, room_bytes)
-        {
-            // An index that did not fit into memory has been ignoring all writes. It must start to track
-            // writes again before the first slot is read.
-            if walk.from != walk.next && !self.add_built(&mut walk, Vec::new(), room_bytes) {
-                continue;
-            }
-            // The lock of the indexes is taken only to add a slot's documents, and when this pass ends.
-            while let Stage::Building(id, cursor) = walk.next {
-                walk.is_uncommitted |= data.has_changes() && data.holds(id);
-                let visited = data.visit_for_index(id, |slot| {
-                    let (keys, found) = walk.read(slot, id, cursor);
-                    visits += 1 + keys * VISITS_PER_KEY;
-                    let continues = visits / VISITS_PER_KEY < keys_max && walk.next != Stage::Built;
-                    let is_taken =
-                        continues && found.is_empty() || self.add_built(&mut walk, found, room_bytes);
-                    is_taken && continues
-                });
-                match visited {
-                    Some(true) => {}
-                    Some(false) => break,
-                    None => {
-                        self.add_built(&mut walk, Vec::new(), room_bytes);
-                        return false;
+        let State { definitions, entries, passes, .. } = state;
+        let mut removed = std::mem::take(entries);
+        let mut schemas = Vec::new();
+        // Which keys fit into an index depends on the older indexes. So an index keeps its contents only if
+        // its definition is unchanged, and no other index has moved in front of it.
+        let mut later = before.entries(Part::Indexes);
+        for (name, words) in definitions.entries(Part::Indexes).filter(|_| self.is_on) {
+            let stays = later.find(|(own, _)| *own == name).is_some_and(|(_, old)| old.is_same(words));
+            let entry = match stays.then(|| removed.remove(&*name)).flatten() {
+                Some(entry) => entry,
+                None => match definitions.schema(&name).expect("the name was listed") {
+                    Ok(schema) => Entry::new(schema, passes),
+                    Err(error) => {
+                        tracing::error!(%name, %error, "the definition of an index cannot be read");
+                        continue;
                     }
-                }
+                },
+            };
+            schemas.push(entry.schema.clone());
+            entries.insert(name.into(), entry);
+        }
+        drop(later);
+        for entry in removed.values_mut() {
+            self.cursors.lock().end_those_of(&entry.schema);
+            self.clear(entry, Stage::Suspended, passes);
+        }
+        // What did not fit beside a removed index may fit now.
+        for entry in entries.values_mut().filter(|_| !removed.is_empty()) {
+            if entry.has_crowded_out_keys || matches!(entry.stage, Stage::TooLarge(_)) {
+                self.rebuild(entry, passes);
             }
         }
-        true
-    }
-
-    /// Adds the walk's progress to the index, together with the documents of a slot that is still locked.
-    /// Returns `false` if the walk must end, because another thread has advanced the index or because the
-    /// index does not fit into memory.
-    fn add_built(&self, walk: &mut Walk, found: Found, room_bytes: u64) -> bool {
-        let mut state = self.state.write();
-        let State { entries, generations, has_uncommitted, .. } = &mut *state;
-        let is_unmoved = |entry: &&mut Entry| (entry.generation, entry.stage) == (walk.generation, walk.from);
-        let Some(entry) = entries.get_mut(&walk.schema.name).filter(is_unmoved) else { return false };
-        (entry.stage, entry.lsn) = (walk.next, entry.lsn.max(walk.lsn));
-        (walk.from, *has_uncommitted) = (walk.next, *has_uncommitted || walk.is_uncommitted);
-        let is_growing = !found.is_empty();
-        self.counting(entry, |entry| found.into_iter().for_each(|(key, read)| entry.put(&key, read)));
-        let bytes = self.index_bytes.load(Relaxed);
-        if is_growing && bytes > room_bytes {
-            let name = &walk.schema.name;
-            tracing::error!(
-                name,
-                bytes,
-                room_bytes,
-                "an index does not fit into memory, and answers no search"
-            );
-            self.counting(entry, |entry| entry.begin_anew(Stage::TooLarge(bytes), generations));
-        }
-        entry.stage == walk.next
-    }
-}
-
-/// One thread's pass over the slots to build one index.
-struct Walk {
-    schema: Arc<Schema>,
-    generation: u64,
-    /// `from` is the stage that the index has reached, and `next` is the stage that this walk has reached.
-    from: Stage,
-    next: Stage,
-    /// The LSN at the end of the newest change in the slots that have been read so far.
-    lsn: Lsn,
-    /// One of the slots read so far has uncommitted changes of the command that runs this walk.
-    is_uncommitted: bool,
-}
-
-impl Walk {
-    /// Reads some keys of a slot. Returns their number, and those that concern the index.
-    fn read(&mut self, slot: &Slot, id: SlotId, cursor: u64) -> (usize, Found) {
-        let mut keys = 0;
-        let mut found = Vec::new();
-        let cursor = slot.keyspace(DatabaseId::ZERO).scan(cursor, KEYS_PER_VISIT, |key, value, expiry_ms| {
-            keys += 1;
-            let read = self.schema.covers(key).then(|| Document::read(&self.schema, key, value, expiry_ms));
-            found.extend(read.filter(Option::is_some).map(|read| (key.into(), read)));
-        });
-        self.lsn = self.lsn.max(slot.newest_lsn());
-        self.next = match SlotId::new(id.number() + 1) {
-            _ if cursor != 0 => Stage::Building(id, cursor),
-            next => next.map_or(Stage::Built, |next| Stage::Building(next, 0)),
-        };
-        (keys, found)
-    }
-}
-
-impl Indexer for Indexes {
-    fn publish(&self, changes: &[SlotChanges<'_>], lsn: Option<Lsn>) -> bool {
-        let redefined = changes.iter().find(|change| change.has_definitions).map(|changed| {
-            let mut state = self.state.write();
-            self.redefine(&mut state, Definitions::of(changed.slot.keyspace(DatabaseId::INDEXES)));
-            state
-        });
-        let (schemas, mut read) = (self.schemas.load(), Vec::new());
-        let [is_replaced, were_shown] =
-            [changes.iter().any(|change| change.is_replaced), changes.iter().any(|change| change.were_shown)];
-        let keys = changes.iter().filter(|_| !is_replaced).flat_map(|changed| {
-            changed.keys.iter().map(|(order, key)| (*order, &**key, changed.slot.keyspace(DatabaseId::ZERO)))
-        });
-        let mut keys = smallvec::SmallVec::<[_; 2]>::from_iter(keys);
-        let mut seen = foldhash::HashSet::default();
-        if keys.len() > 1 {
-            // Sort the keys, because documents are numbered in the order in which their keys are added.
-            keys.sort_unstable_by_key(|(order, ..)| *order);
-            keys.retain(|(_, key, _)| seen.insert(*key));
-        }
-        for (_, key, keyspace) in keys {
-            for schema in schemas.iter().filter(|schema| schema.covers(key)) {
-                // Expired keys stay in the index until they are deleted, so that the content of an index does
-                // not depend on a clock.
-                let document = |value| Document::read(schema, key, value, keyspace.expiry_ms(key));
-                read.push((schema, key, keyspace.peek(key, 0).and_then(document)));
-            }
-        }
-        if redefined.is_none() && read.is_empty() && !is_replaced && !were_shown {
-            return !schemas.is_empty();
-        }
-        let mut state = redefined.unwrap_or_else(|| self.state.write());
-        let State { entries, generations, has_uncommitted, .. } = &mut *state;
-        for (schema, key, read) in read {
-            let entry = entries.get_mut(&schema.name).filter(|entry| Arc::ptr_eq(&entry.schema, schema));
-            if let Some(entry) = entry.filter(|entry| !matches!(entry.stage, Stage::TooLarge(_))) {
-                // An invalid value is counted as a failure only once, when the builder reaches its key.
-                let is_unread =
-                    matches!(entry.stage, Stage::Building(next, _) if next < SlotId::from_key(key));
-                let read = read.filter(|read| read.is_ok() || !is_unread);
-                self.counting(entry, |entry| entry.put(key, read));
-                entry.lsn = entry.lsn.max(lsn.unwrap_or_default());
-                if entry.index.is_exhausted() {
-                    self.counting(entry, |entry| entry.begin_anew(Stage::FIRST, generations));
-                }
-            }
-        }
-        for entry in entries.values_mut().filter(|_| is_replaced || were_shown) {
-            match is_replaced {
-                true => self.counting(entry, |entry| entry.begin_anew(Stage::FIRST, generations)),
-                // The build has not begun, so the LSN need not be recorded here. The builder will get it from
-                // the slots.
-                false if entry.stage == Stage::FIRST => {}
-                false => entry.lsn = entry.lsn.max(lsn.unwrap_or_default()),
-            }
-        }
-        if lsn.is_none() || were_shown {
-            *has_uncommitted = lsn.is_none();
-        }
-        !state.entries.is_empty()
-    }
-
-    fn memory_bytes(&self) -> u64 {
-        self.index_bytes.load(Relaxed) + self.cursor_bytes.load(Relaxed)
+        passes.next_version();
+        state.prune_passes();
+        state.catalog = Arc::new(Catalog::new(schemas));
+        self.catalog.store(state.catalog.clone());
     }
 }

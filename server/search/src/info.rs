@@ -164,9 +164,8 @@ pub fn info(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         .ok_or_else(|| refused_in_known_words("Unknown index name"))?;
     let now_ms = context.call.data.now_ms();
     let cursors = context.indexes.with_cursors(|cursors| cursors.count(now_ms));
-    let described = context.with_index(&schema, |entry| {
-        entry.check(now_ms).map(|()| describe(&schema, entry, cursors, now_ms))
-    })?;
+    let described = context
+        .with_index(&schema, |entry| entry.check().map(|()| describe(&schema, entry, cursors, now_ms)))?;
     described?.write(&mut context.call.reply);
     Ok(())
 }

@@ -19,6 +19,10 @@ mod vector;
 mod schema;
 /// FORMAT: how definitions are stored.
 pub mod definitions;
+/// The schemas of all indexes, and which of them cover a key.
+mod catalog;
+/// Finds the values of a key that an index reads, within a limit for all indexes together.
+mod sources;
 /// What an index keeps of one key.
 mod document;
 /// The language of queries.
@@ -29,10 +33,16 @@ mod index;
 mod cell;
 /// The rows of aggregations that clients read piece by piece.
 mod cursors;
-/// All indexes of a node: how they follow the slots, and how they are built.
+/// All indexes of a node, and their stages.
 mod indexes;
+/// Puts the changes of a command into the indexes.
+mod publish;
+/// Fills indexes with the keys that already exist.
+mod build;
 /// The context of a search command.
 mod context;
+/// Keeps the best matches of a search for its next attempt.
+mod shortlist;
 /// Finds the documents that match at one point in time.
 mod moment;
 /// The values that a command can return, and sort by.
@@ -41,12 +51,14 @@ mod property;
 mod search;
 /// FT.AGGREGATE and FT.CURSOR.
 mod aggregate;
-/// FT.CREATE, FT.DROPINDEX and aliases.
+/// Estimates the memory of an index before it is built.
+mod estimate;
+/// FT.CREATE, FT.ALTER, FT.DROPINDEX and aliases.
 mod administration;
 /// FT.INFO and FT._LIST.
 mod info;
 
-pub use administration::{aliasadd, aliasdel, aliasupdate, create, dropindex};
+pub use administration::{aliasadd, aliasdel, aliasupdate, alter, create, dropindex};
 pub use aggregate::{aggregate, check_aggregation, cursor};
 pub use context::{SearchContext, SearchHandler};
 pub use cursors::Origin;

@@ -2,9 +2,12 @@
 //!
 //! The search for candidates holds the index's lock only for short steps. The end of that search is the point
 //! in time of the result. Keys are read afterwards, one slot at a time. If a key has changed by then, the
-//! search advances to a later point in time, and tests only the documents that have changed. On the third
-//! attempt, the search locks out all other commands.
+//! search advances to a later point in time, and tests and ranks only the documents that have changed. On the
+//! third attempt, the search locks out all other commands.
+//!
+//! An attempt goes through three states: [`Collected`], [`Settled`] and [`Moment`].
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use holdfast_commands::context::{CommandResult, DataContext};
@@ -18,12 +21,13 @@ use roaring::RoaringBitmap;
 
 use crate::context::SearchContext;
 use crate::document::Document;
-use crate::index::{Candidates, Finder, Index, Shared};
-use crate::indexes::Entry;
-use crate::query::{Evaluator, Limit, Query, Statistics};
+use crate::index::{Candidates, Finder, Index, Shared, Watch};
+use crate::indexes::Indexes;
+use crate::query::{Evaluator, Limit, Query, Statistics, Work};
 use crate::schema::Schema;
+use crate::shortlist::Shortlist;
 
-/// The cost, in steps of [`Work`](crate::query::Work), of inspecting a document (which is seldom in a CPU cache), and of reading
+/// The cost, in steps of [`Work`], of inspecting a document (which is seldom in a CPU cache), and of reading
 /// its key.
 pub(crate) const DOCUMENT_STEPS: usize = 10;
 pub(crate) const KEY_STEPS: usize = 100;
@@ -49,6 +53,7 @@ pub(crate) struct Moment<'m> {
     /// The documents that meet the condition.
     numbers: RoaringBitmap,
     statistics: Statistics,
+    shortlist: RefCell<Option<Shortlist>>,
 }
 
 impl<'m> Moment<'m> {
@@ -59,8 +64,29 @@ impl<'m> Moment<'m> {
             let documents = self.table.documents(self.numbers.iter()).map(|(_, document)| document);
             return (self.numbers.len() as usize, Box::new(documents));
         };
-        let nearest = self.evaluator.nearest(&self.table.all_documents(&self.numbers), *count, probe);
+        let steps = DOCUMENT_STEPS + probe.vector.bytes() / 1024;
+        let rank = |documents: &[&'m Document], count| Ok(self.evaluator.nearest(documents, count, probe));
+        // Only the budget can fail here, and the attempt checks the budget when it ends.
+        let nearest = self.best(*count, steps, rank).unwrap_or_default();
         (nearest.len(), Box::new(nearest.into_iter()))
+    }
+
+    /// Returns the `count` best of the documents that meet the condition, the best first. Ranking one
+    /// document costs `steps` of [`Work`].
+    ///
+    /// `rank` returns the given number of best documents from a list, and keeps the order of equally good
+    /// ones. A later attempt ranks only a few documents again. So all calls during one search must rank in
+    /// the same way, and the rank of a document must not depend on the other documents in the list.
+    pub fn best(
+        &self,
+        count: usize,
+        steps: usize,
+        mut rank: impl FnMut(&[&'m Document], usize) -> Result<Vec<&'m Document>, Stop>,
+    ) -> Result<Vec<&'m Document>, Stop> {
+        Shortlist::best(&mut self.shortlist.borrow_mut(), &self.numbers, count, |numbers, count| {
+            self.evaluator.work.afford(numbers.len() as usize, steps)?;
+            rank(&self.table.all_documents(numbers), count)
+        })
     }
 
     pub fn score(&self, document: &Document) -> f64 {
@@ -107,6 +133,85 @@ pub(crate) fn first_of<K, T>(
     items.into_iter().map(|(_, (_, item))| item).collect()
 }
 
+/// Whether other commands run during an attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    BesideOthers,
+    Alone,
+}
+
+/// The time that decides which keys have expired, in milliseconds since 1970.
+#[derive(Clone, Copy)]
+enum Clock {
+    /// The time must not advance within a transaction or script, or in a command that writes.
+    Frozen(u64),
+    /// The time advances with each attempt. Otherwise the result could show a key together with a write that
+    /// was made after that key had expired.
+    Advancing(u64),
+}
+
+impl Clock {
+    fn read(&mut self) -> u64 {
+        match self {
+            Self::Frozen(now_ms) => *now_ms,
+            Self::Advancing(now_ms) => {
+                *now_ms = clock::wall_clock_ms().max(*now_ms);
+                *now_ms
+            }
+        }
+    }
+}
+
+/// The first state of an attempt: candidates that are valid except for the documents that `watch` has noted.
+/// They belong to no single point in time. An attempt that fails leaves this state to the next attempt.
+struct Collected<'q> {
+    /// The [generation](crate::indexes::Entry::generation) of the index that the numbers refer to.
+    generation: u64,
+    candidates: Candidates<'q>,
+    watch: Arc<Watch>,
+    /// How an earlier attempt has ranked the candidates, and the statistics that its scores were based on.
+    ranking: Option<(Shortlist, Statistics)>,
+}
+
+/// The second state of an attempt: what was taken from the index under one lock. This fixes the point in time
+/// of the result.
+struct Settled {
+    now_ms: u64,
+    /// The candidates that must be tested against the whole condition: see [`Index::settle`].
+    doubtful: RoaringBitmap,
+    table: Shared,
+    statistics: Statistics,
+}
+
+impl Settled {
+    /// Tests the candidates for which the index could not decide, and returns the matches.
+    fn verify(&self, candidates: Candidates<'_>, query: &Query, evaluator: Evaluator<'_>) -> RoaringBitmap {
+        let Candidates { numbers, unchecked } = candidates;
+        debug_assert!(self.doubtful.is_subset(&numbers), "settling adds the doubtful documents");
+        let tested = if unchecked.is_empty() { &self.doubtful } else { &numbers };
+        let tested = self.table.documents(tested.iter()).take_while(|_| evaluator.work.spend(DOCUMENT_STEPS));
+        let wrong = tested.filter(|(number, document)| {
+            if self.doubtful.contains(*number) {
+                !evaluator.matches(&query.condition, document)
+            } else {
+                !unchecked.iter().all(|part| evaluator.matches(part, document))
+            }
+        });
+        let wrong: RoaringBitmap = wrong.map(|(number, _)| number).collect();
+        numbers - wrong
+    }
+}
+
+impl Indexes {
+    /// Calls `read` with an index, unless the index has been cleared or removed since it had this generation.
+    fn read_generation(&self, schema: &Schema, generation: u64, read: impl FnOnce(&Index)) -> Option<()> {
+        let state = self.state.read();
+        let entry = state.entries.get(&schema.name).filter(|entry| entry.generation == generation)?;
+        read(&entry.index);
+        Some(())
+    }
+}
+
 impl SearchContext<'_, '_, '_> {
     /// Calls `work` with the query's matches, of which `work` reads only the first `wanted`. `work` may be
     /// called again, in which case the reply that it has written is discarded.
@@ -118,89 +223,108 @@ impl SearchContext<'_, '_, '_> {
         mut work: impl FnMut(&Moment<'_>, &mut DataContext<'_, '_>) -> Result<R, Stop>,
     ) -> CommandResult<R> {
         self.start_timeout(query)?;
-        let start = self.call.reply.position();
-        let mut now_ms = self.call.data.now_ms();
-        let limit = self.limit;
-        // The time that decides which keys have expired must not advance within a transaction or script, or
-        // in a command that writes.
-        let is_frozen = self.origin.is_some() || self.call.data.holds_any();
-        // From the previous attempt: the generation of the index, the matches, and what has changed since.
+        let reply_start = self.call.reply.position();
+        let mut clock = if self.origin.is_some() || self.call.data.holds_any() {
+            Clock::Frozen(self.call.data.now_ms())
+        } else {
+            Clock::Advancing(self.call.data.now_ms())
+        };
         let mut earlier = None;
-        for is_alone in [false, false, true] {
-            if is_alone {
-                if let Limit::Apart { before_excluding, .. } = limit {
-                    before_excluding();
-                }
-                self.call.data.exclude_others();
+        for attempt in [Attempt::BesideOthers, Attempt::BesideOthers, Attempt::Alone] {
+            if attempt == Attempt::Alone {
+                self.exclude_others();
             }
-            let (mut watch, generation, bytes, is_empty) =
-                self.with_index(schema, |Entry { index, generation, .. }| {
-                    (index.watch(), *generation, index.memory_bytes(), index.statistics().documents == 0)
-                })?;
-            let indexes = self.indexes;
-            let budget = self.budget(bytes);
-            let access = |read: &mut dyn FnMut(&Index)| {
-                let state = indexes.state.read();
-                state
-                    .entries
-                    .get(&schema.name)
-                    .filter(|entry| entry.generation == generation)
-                    .inspect(|entry| read(&entry.index));
+            let (mut collected, budget) = self.collect(schema, query, earlier.take())?;
+            let Some(settled) = self.settle(schema, query, wanted, &mut collected, &mut clock, &budget)?
+            else {
+                continue;
             };
-            let Candidates { mut numbers, unchecked } = match earlier.take() {
-                Some((own, numbers, changed)) if own == generation => {
-                    watch = changed;
-                    Candidates { numbers, unchecked: Vec::new() }
-                }
-                _ if is_empty => Candidates::default(),
-                _ => Finder { schema, access: &access, work: &budget }.candidates(&query.condition),
-            };
-            let settled = self.with_index(schema, |entry| {
-                // Advance the time. Otherwise the result could show a key together with a write that was made
-                // after that key had expired.
-                now_ms = if is_frozen { now_ms } else { now_ms.max(clock::wall_clock_ms()) };
-                entry.check(now_ms)?;
-                if entry.generation != generation {
-                    return Ok(None);
-                }
-                let due = entry.index.settle(&mut numbers, &watch, now_ms);
-                let is_known = unchecked.is_empty() && due.is_empty() && query.nearest.is_none();
-                let needed = if is_known { wanted } else { usize::MAX };
-                budget.afford(needed.min(numbers.len() as usize), 1)?;
-                CommandResult::Ok(Some((
-                    due,
-                    entry.index.table.share(&numbers, needed),
-                    entry.index.statistics(),
-                )))
-            })??;
-            let Some((due, table, statistics)) = settled else { continue };
-            let evaluator = Evaluator { schema, now_ms, work: &budget };
-            let doubtful = table.documents(if unchecked.is_empty() { due.iter() } else { numbers.iter() });
-            let doubtful = doubtful.take_while(|_| budget.spend(DOCUMENT_STEPS));
-            let wrong = doubtful.filter(|(number, document)| {
-                if due.contains(*number) {
-                    !evaluator.matches(&query.condition, document)
-                } else {
-                    !unchecked.iter().all(|part| evaluator.matches(part, document))
-                }
-            });
-            let wrong: RoaringBitmap = wrong.map(|(number, _)| number).collect();
-            numbers -= wrong;
-            let scanned =
-                query.nearest.as_ref().map(|(_, probe)| DOCUMENT_STEPS + probe.vector.bytes() / 1024);
-            budget.afford(numbers.len() as usize, scanned.unwrap_or(0))?;
-            let moment = Moment { evaluator, query, table: &table, numbers, statistics };
-            let result = work(&moment, self.call);
-            earlier = Some((generation, moment.numbers, watch));
+            let Collected { generation, candidates, watch, ranking } = collected;
+            let evaluator = Evaluator { schema, now_ms: settled.now_ms, work: &budget };
+            let numbers = settled.verify(candidates, query, evaluator);
             budget.check()?;
-            let mut is_current = false;
-            access(&mut |_| is_current = true);
+            let (shortlist, statistics) = match ranking {
+                Some((shortlist, statistics)) => (Some(shortlist.without(&settled.doubtful)), statistics),
+                None => (None, settled.statistics),
+            };
+            let shortlist = RefCell::new(shortlist);
+            let moment = Moment { evaluator, query, table: &settled.table, numbers, statistics, shortlist };
+            let result = work(&moment, self.call);
+            budget.check()?;
+            // Clearing an index does not mark its documents as replaced, so `work` cannot have noticed that.
+            let was_cleared = self.indexes.read_generation(schema, generation, |_| ()).is_none();
             match result {
-                Ok(result) if is_current => return Ok(result),
+                Ok(result) if !was_cleared => return Ok(result),
                 Err(Stop::Failed(error)) => return Err(error),
-                _ => self.call.reply.truncate_to(start),
+                Ok(_) | Err(Stop::Changed) => self.call.reply.truncate_to(reply_start),
             }
+            let candidates = Candidates { numbers: moment.numbers, unchecked: Vec::new() };
+            let ranking = moment.shortlist.into_inner().map(|shortlist| (shortlist, statistics));
+            earlier = Some(Collected { generation, candidates, watch, ranking });
         }
         Err(RunAgain::DataChanged.into())
+    }
+
+    fn exclude_others(&mut self) {
+        if let Limit::Apart { before_excluding, .. } = self.limit {
+            before_excluding();
+        }
+        self.call.data.exclude_others();
+    }
+}
+
+impl<'a> SearchContext<'a, '_, '_> {
+    /// Begins an attempt: returns its candidates and its budget. The candidates of the `earlier` attempt are
+    /// reused, unless the index has been cleared since.
+    fn collect<'q>(
+        &mut self,
+        schema: &Arc<Schema>,
+        query: &'q Query,
+        earlier: Option<Collected<'q>>,
+    ) -> CommandResult<(Collected<'q>, Work<'a>)> {
+        // The watch begins before the first candidate is read, so that it misses no change.
+        let (watch, generation, bytes, statistics) = self.with_index(schema, |entry| {
+            (entry.index.watch(), entry.generation, entry.index.memory_bytes(), entry.index.statistics())
+        })?;
+        let budget = self.budget(bytes);
+        if let Some(earlier) = earlier.filter(|earlier| earlier.generation == generation) {
+            debug_assert!(earlier.candidates.unchecked.is_empty(), "an attempt leaves only tested matches");
+            return Ok((earlier, budget));
+        }
+        let access =
+            |read: &mut dyn FnMut(&Index)| _ = self.indexes.read_generation(schema, generation, read);
+        let candidates = match statistics.documents {
+            0 => Candidates::default(),
+            _ => Finder { schema, access: &access, work: &budget }.candidates(&query.condition),
+        };
+        Ok((Collected { generation, candidates, watch, ranking: None }, budget))
+    }
+
+    /// Fixes the point in time of an attempt, and corrects its candidates for the changes up to that time.
+    /// Returns `None` if the index has been cleared since the candidates were collected.
+    fn settle(
+        &mut self,
+        schema: &Arc<Schema>,
+        query: &Query,
+        wanted: usize,
+        Collected { generation, candidates, watch, .. }: &mut Collected<'_>,
+        clock: &mut Clock,
+        budget: &Work<'_>,
+    ) -> CommandResult<Option<Settled>> {
+        self.with_index(schema, |entry| {
+            entry.check()?;
+            if entry.generation != *generation {
+                return Ok(None);
+            }
+            // The clock is read under the index's lock, so no write in the index is newer than this time.
+            let now_ms = clock.read();
+            let doubtful = entry.index.settle(&mut candidates.numbers, watch, now_ms);
+            let are_all_matches =
+                candidates.unchecked.is_empty() && doubtful.is_empty() && query.nearest.is_none();
+            let needed = if are_all_matches { wanted } else { usize::MAX };
+            budget.afford(needed.min(candidates.numbers.len() as usize), 1)?;
+            let table = entry.index.table.share(&candidates.numbers, needed);
+            Ok(Some(Settled { now_ms, doubtful, table, statistics: entry.index.statistics() }))
+        })?
     }
 }

@@ -9,7 +9,7 @@ use holdfast_json::{Json, Text};
 use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_storage::types::ValueRef;
 
-use crate::document::{Document, Value};
+use crate::document::{Document, List, Value};
 use crate::index::{Candidates, Finder, Index};
 use crate::query::{Condition, Evaluator, Limit, Probe, Query, Settings, Statistics, Work};
 use crate::schema::{Kind, Schema};
@@ -90,7 +90,8 @@ fn the_index_finds_what_the_plain_evaluator_finds() {
         let (index, model, rng) = &mut *data.borrow_mut();
         let (key, text) = (rng.u8(..150).to_string(), (rng.u8(..4) > 0).then(|| random_document(rng)));
         let read = || text.as_ref().map(|text| document(&schema, &key, text));
-        index.put(&schema, key.as_bytes(), read());
+        // Some documents get no memory for their postings.
+        index.put_within(&schema, key.as_bytes(), read(), if rng.u8(..20) == 0 { 0 } else { usize::MAX });
         model.insert(key.clone(), read());
     };
     for round in 0..3000 {
@@ -301,7 +302,7 @@ fn a_shared_table_stays_as_it_was() {
     }
     for (shared, versions) in shares {
         let is_as_then = |(number, it): (u32, &Document)| {
-            it.values[1] == Value::Numbers([f64::from(versions[&number])][..].into())
+            it.values[1] == Value::Numbers(List::One(f64::from(versions[&number])))
         };
         assert!(shared.documents(versions.keys().copied()).all(is_as_then));
     }

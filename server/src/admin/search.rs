@@ -11,7 +11,6 @@ use holdfast_search::IndexStatus;
 use super::context::{Next, NodeContext};
 use crate::health::report::{BEFORE_REMEDY, PROBLEM_PREFIX};
 use crate::node::Node;
-use crate::platform;
 
 /// MODULE LIST, HELP
 pub fn module(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
@@ -58,7 +57,7 @@ pub fn info_modules(node: &Node, text: &mut String) {
             "module:name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]\r\n"
         );
     }
-    let statuses = node.search.indexes.statuses(platform::wall_clock_ms());
+    let statuses = node.search.indexes.statuses();
     _ = write!(
         text,
         "search_number_of_indexes:{}\r\nsearch_used_memory_indexes:{}\r\nsearch_documents:{}\r\nsearch_indexes_building:{}\r\n\
@@ -73,9 +72,17 @@ pub fn info_modules(node: &Node, text: &mut String) {
 
 /// Writes the fields of INFO's `# Safety` section that report indexes which cannot be searched.
 pub fn info_problems(node: &Node, text: &mut String) {
-    let statuses = node.search.indexes.statuses(platform::wall_clock_ms());
+    let statuses = node.search.indexes.statuses();
     if let Some(percent) = unbuilt_percents(&statuses).min() {
         _ = write!(text, "index_built_percent:{percent}\r\n");
+        if node.is_restoring_indexes() {
+            _ = write!(
+                text,
+                "indexes_restoring:1\r\n{PROBLEM_PREFIX}index_build:this node cannot search yet, because it is \
+                 building its indexes after a start or a full copy ({percent} %){BEFORE_REMEDY}wait for the \
+                 build before you restart another node\r\n"
+            );
+        }
     }
     let is_off = node.has_index_definitions() && !node.config.snapshot().search_indexes;
     let off = || {

@@ -261,6 +261,8 @@ pub struct SearchState {
     pub indexes: Arc<Indexes>,
     /// One permit for each long search that may run now.
     threads: tokio::sync::Semaphore,
+    /// Set from a start or a full copy until the node serves and has built all its indexes.
+    is_starting: AtomicBool,
 }
 
 /// The state of the commands with which Redis's tools move slots and keys.
@@ -345,6 +347,7 @@ impl Node {
             search: SearchState {
                 indexes: Arc::new(Indexes::new(snapshot.search_indexes)),
                 threads: tokio::sync::Semaphore::new(worker_count.max(1)),
+                is_starting: AtomicBool::new(true),
             },
             psync_replicas: PsyncReplicas::default(),
             archive: ArchiveState::default(),
@@ -385,6 +388,7 @@ impl Node {
         node.store.slots().set_observer(node.tracking.clone());
         if !is_sharded {
             node.store.slots().set_indexer(node.search.indexes.clone());
+            node.update_room_for_indexes();
         }
         let node = Arc::new(node);
         node.configure_tracking();

@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::{DatabaseId, FormatLevel};
@@ -15,6 +15,7 @@ use holdfast_storage::slots::{Indexer as _, Scratch};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{oneshot, watch};
 
+use super::readiness::why_not_serving;
 use super::{Node, permission};
 use crate::acl::Subject;
 use crate::client::long_search::{Found, LongSearch};
@@ -43,16 +44,23 @@ impl Node {
         self.store.slots().counts_of(DatabaseId::INDEXES).0 > 0
     }
 
-    /// Bytes of memory that all indexes together may take while an index is built. They may exceed
-    /// `maxmemory` somewhat, so that an index which has filled the memory can be rebuilt after a restart.
-    fn room_for_indexes(&self) -> u64 {
+    /// Tells the indexes how much memory they may take together. They may exceed `maxmemory` somewhat, so
+    /// that an index which has filled the memory can be rebuilt after a restart.
+    pub(super) fn update_room_for_indexes(&self) {
         const SPARE_BYTES: u64 = 32 << 20;
-        match self.config.snapshot().maxmemory {
+        self.search.indexes.set_room(match self.config.snapshot().maxmemory {
             0 => u64::MAX,
             most => {
                 most.saturating_add(most / 4 + SPARE_BYTES).saturating_sub(self.store.slots().memory_bytes())
             }
-        }
+        });
+    }
+
+    /// Whether this node is still building the indexes that it lost by a start or a full copy. A rolling
+    /// restart must wait for that. A build after FT.CREATE does not count, because all members run it at the
+    /// same time.
+    pub fn is_restoring_indexes(&self) -> bool {
+        self.search.is_starting.load(Relaxed) && self.search.indexes.has_unbuilt()
     }
 
     /// Runs an FT command.
@@ -227,17 +235,8 @@ impl Node {
             most => most.saturating_sub(self.all_memory_bytes()),
         };
         let indexes = &*self.search.indexes;
-        let room_bytes = self.room_for_indexes();
-        run(&mut SearchContext {
-            call,
-            indexes,
-            room_bytes,
-            free_bytes,
-            origin,
-            limit,
-            deadline,
-            check_prefix,
-        })
+        self.update_room_for_indexes();
+        run(&mut SearchContext { call, indexes, free_bytes, origin, limit, deadline, check_prefix })
     }
 
     /// Builds indexes for about `budget_us`, and frees idle cursors. Returns whether there is more to build.
@@ -248,15 +247,21 @@ impl Node {
         let now_ms = platform::wall_clock_ms();
         let deadline_us = platform::monotonic_us() + budget_us;
         self.search.indexes.drop_idle_cursors(now_ms);
-        let room_bytes = self.room_for_indexes();
-        let is_due = || self.store.is_complete() && self.search.indexes.has_unbuilt(room_bytes);
+        self.update_room_for_indexes();
+        let is_due = || self.store.is_complete() && self.search.indexes.has_unbuilt();
         while is_due() && platform::monotonic_us() < deadline_us {
             let mut data = self.store.slots().lock(&[], now_ms, self.store.log(), scratch);
-            if !self.search.indexes.build(&mut data, None, KEYS_AT_ONCE, room_bytes)
-                || cfg!(feature = "simulation")
-            {
+            if !self.search.indexes.build(&mut data, None, KEYS_AT_ONCE) || cfg!(feature = "simulation") {
                 break;
             }
+        }
+        let is_starting = &self.search.is_starting;
+        if !self.store.is_complete() {
+            is_starting.store(true, Relaxed);
+        } else if is_starting.load(Relaxed) && why_not_serving(self).is_none() && !is_due() {
+            // A replica that serves has caught up, so it knows the indexes that were created while it was
+            // down.
+            is_starting.store(false, Relaxed);
         }
         is_due()
     }
@@ -396,6 +401,26 @@ mod tests {
         assert!(matches!(client.request("EXEC"), Outcome::RetryAfter(_)));
         let info = test.client().call("FT.INFO few");
         assert!(info.contains("global_total 1"), "only the first is left: {info}");
+    }
+
+    #[test]
+    fn indexes_that_wait_together_are_built_in_one_pass() {
+        let turns_for = |tenants: usize| {
+            let test = TestNode::standalone();
+            let mut client = test.client();
+            (0..2000).for_each(|key| drop(client.call(&format!("HSET {}:{key} kind tea", key % tenants))));
+            for tenant in 0..tenants {
+                client.call(&format!("FT.CREATE {tenant} PREFIX 1 {tenant}: SCHEMA kind TAG"));
+            }
+            let (indexes, mut scratch, mut turns) = (&test.node.search.indexes, Default::default(), 0);
+            while indexes.has_unbuilt() {
+                indexes.build(&mut test.node.store.lock(&[], 0, &mut scratch), None, 100);
+                turns += 1;
+            }
+            assert!(indexes.statuses().iter().all(|status| status.documents as usize == 2000 / tenants));
+            turns
+        };
+        assert!(turns_for(20) < 2 * turns_for(1));
     }
 
     #[test]

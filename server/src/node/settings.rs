@@ -22,6 +22,7 @@ impl Node {
                 "maxmemory" | "maxmemory-clients" => {
                     client_memory::keep_all_to_limit(&self.clients, &config);
                     self.report_memory_left();
+                    self.update_room_for_indexes();
                 }
                 "maxmemory-policy" => self.report_memory_left(),
                 // Clear the counts of connection resets, because pops from a list that no pattern covered

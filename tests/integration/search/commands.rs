@@ -136,13 +136,9 @@ fn a_user_finds_no_key_that_it_could_not_read() {
 fn a_limit_gives_an_error_and_never_a_short_result() {
     let mut node = shop();
     let mut client = node.client();
-    client.call(&["HSET", "item:large", "name", &"word ".repeat(2 << 20)]);
     check(
         &mut client,
         "
-        FT.SEARCH shop * => delete the key 'item:large'
-        INFO safety => delete the key that FT.INFO names
-        DEL item:large => 1
         FT.SEARCH shop * HIGHLIGHT => not supported
         FT.SEARCH shop leaf SCORER TFIDF WITHSCORES => only BM25STD
         FT.AGGREGATE shop * APPLY upper(@name) AS name => Functions are not supported

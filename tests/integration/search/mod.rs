@@ -3,6 +3,7 @@
 mod agent;
 mod commands;
 mod libraries;
+mod maintenance;
 mod moments;
 mod timeouts;
 mod tools;

@@ -22,10 +22,14 @@ use crate::query::Statistics;
 use crate::schema::{Flag, Schema};
 pub(crate) use candidates::{Candidates, Finder};
 use postings::Postings;
+pub(crate) use postings::Vocabulary;
 pub(crate) use table::{Shared, Table};
 
 /// The keys are spread over this many hash tables, so that no single table takes long to resize.
 const KEY_TABLES: usize = 256;
+
+/// A document is always listed in the postings if that takes at most this many bytes.
+const ALWAYS_LISTED_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
 
 /// The contents of an index. Documents are numbered in the order in which their keys came in.
 #[derive(Default)]
@@ -34,8 +38,9 @@ pub(crate) struct Index {
     numbers: Vec<HashMap<Arc<[u8]>, u32>>,
     pub next_number: u32,
     all: RoaringBitmap,
-    /// See [`Document::is_too_large`].
-    pub too_large: RoaringBitmap,
+    /// The documents whose values are not in `fields`, because memory was short: see [`Self::put_within`].
+    /// Every search tests these documents one by one.
+    unlisted: RoaringBitmap,
     /// Pairs of a document's [`Document::due_ms`] and the document's number, earliest time first.
     expiries: BTreeSet<(u64, u32)>,
     fields: Vec<Postings>,
@@ -48,6 +53,23 @@ pub(crate) struct Index {
 
 /// See [`Index::watch`].
 pub(crate) type Watch = Mutex<RoaringBitmap>;
+
+fn key_table(key: &[u8]) -> usize {
+    FixedState::default().hash_one(key) as usize % KEY_TABLES
+}
+
+/// The numbers of the fields whose postings change when `new` replaces `old`.
+fn changed_fields(
+    schema: &Schema,
+    old: Option<&Document>,
+    new: Option<&Document>,
+) -> impl Iterator<Item = usize> {
+    (0..schema.fields.len()).filter(move |number| {
+        let field = &schema.fields[*number];
+        (!field.has(Flag::NoIndex) || field.has(Flag::IndexMissing))
+            && old.zip(new).is_none_or(|(old, new)| !old.has_same_values(new, *number))
+    })
+}
 
 impl Index {
     /// Whether the document numbers are used up, so that the index has to be rebuilt.
@@ -64,21 +86,42 @@ impl Index {
     }
 
     /// Corrects a set of candidates for the changes that were made to the index since `watch` began. Returns
-    /// the candidates that must be tested again against the whole condition: those that have changed, and
-    /// those whose key or one of whose fields has expired.
+    /// the candidates that must be tested again against the whole condition: those that have changed, those
+    /// whose key or one of whose fields has expired, and those that are not listed in the postings.
     pub fn settle(&self, candidates: &mut RoaringBitmap, watch: &Watch, now_ms: u64) -> RoaringBitmap {
         let changed = std::mem::take(&mut *watch.lock());
         *candidates -= &changed;
-        let doubtful = (changed & &self.all) | self.due(now_ms);
+        let doubtful = (changed & &self.all) | self.due(now_ms) | &self.unlisted;
         *candidates |= &doubtful;
         doubtful
     }
 
+    /// The document that the index holds for `key`.
+    pub fn get(&self, key: &[u8]) -> Option<Arc<Document>> {
+        self.table.get(*self.numbers.get(key_table(key))?.get(key)?).cloned()
+    }
+
+    /// As [`Self::put_within`], with unlimited memory.
+    #[cfg(test)]
+    pub fn put(&mut self, schema: &Schema, key: &[u8], new: Option<Document>) {
+        self.put_within(schema, key, new, usize::MAX);
+    }
+
     /// Replaces the document that the index holds for `key`.
-    pub fn put(&mut self, schema: &Schema, key: &[u8], mut new: Option<Document>) {
+    ///
+    /// Listing the words of a text in the postings can take twenty times as much memory as the text. If a
+    /// large document might need more than `posting_bytes_max` for that, it stays unlisted. Searches then
+    /// find the same documents, but take longer.
+    pub fn put_within(
+        &mut self,
+        schema: &Schema,
+        key: &[u8],
+        mut new: Option<Document>,
+        posting_bytes_max: usize,
+    ) {
         self.numbers.resize_with(KEY_TABLES, HashMap::default);
         self.fields.resize_with(schema.fields.len(), Postings::default);
-        let numbers = &mut self.numbers[FixedState::default().hash_one(key) as usize % KEY_TABLES];
+        let numbers = &mut self.numbers[key_table(key)];
         let number = match (numbers.get_key_value(key), &mut new) {
             (Some((known, number)), new) => {
                 new.iter_mut().for_each(|new| new.key = known.clone());
@@ -97,20 +140,25 @@ impl Index {
         self.watches
             .get_mut()
             .retain(|watch| watch.upgrade().map(|changed| changed.lock().insert(number)).is_some());
+        new.iter_mut().for_each(|new| new.number = number);
         let new = new.map(Arc::new);
         let old = self.table.replace(number, new.clone());
-        for (position, (field, postings)) in schema.fields.iter().zip(&mut self.fields).enumerate() {
-            let [old, new] =
-                [&old, &new].map(|version| version.as_ref().map(|document| &document.values[position]));
-            if old != new && (!field.has(Flag::NoIndex) || field.has(Flag::IndexMissing)) {
-                old.inspect(|value| postings.change(field, number, value, false));
-                new.inspect(|value| postings.change(field, number, value, true));
-            }
+        let was_unlisted = self.unlisted.remove(number);
+        let listed_old = old.as_deref().filter(|_| !was_unlisted);
+        let listed_new = new.as_deref().filter(|new| {
+            let added = changed_fields(schema, listed_old, Some(new)).map(|field| &new.values[field]);
+            posting_bytes_max == usize::MAX
+                || added.map(Postings::bytes_max).sum::<usize>() <= posting_bytes_max.max(ALWAYS_LISTED_BYTES)
+        });
+        self.unlisted.extend((new.is_some() && listed_new.is_none()).then_some(number));
+        for position in changed_fields(schema, listed_old, listed_new) {
+            let (field, postings) = (&schema.fields[position], &mut self.fields[position]);
+            listed_old.inspect(|old| postings.change(field, number, &old.values[position], false));
+            listed_new.inspect(|new| postings.change(field, number, &new.values[position], true));
         }
         if let Some(old) = &old {
             old.mark_replaced();
             old.due_ms().inspect(|at_ms| _ = self.expiries.remove(&(*at_ms, number)));
-            self.too_large.remove(number);
             (self.words, self.document_bytes) =
                 (self.words - old.words, self.document_bytes - old.memory_bytes());
         }
@@ -120,7 +168,6 @@ impl Index {
         };
         self.all.extend(old.is_none().then_some(number));
         self.expiries.extend(new.due_ms().map(|at_ms| (at_ms, number)));
-        self.too_large.extend(new.is_too_large.then_some(number));
         (self.words, self.document_bytes) =
             (self.words + new.words, self.document_bytes + new.memory_bytes());
     }
@@ -146,6 +193,11 @@ impl Index {
     /// About how many bytes of memory the documents take, and how many bytes the rest of the index takes.
     pub fn memory_parts(&self) -> [usize; 2] {
         [self.document_bytes, self.fields.iter().map(Postings::memory_bytes).sum()]
+    }
+
+    /// The vocabulary of each field's words or tags, and of each field's stems.
+    pub fn vocabularies(&self) -> impl Iterator<Item = Vocabulary> {
+        self.fields.iter().flat_map(|postings| [postings.terms.vocabulary(), postings.stems.vocabulary()])
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -47,6 +47,15 @@ pub(super) struct Postings {
     pub entries: usize,
 }
 
+/// Counts of the distinct terms of a field.
+pub(crate) struct Vocabulary {
+    pub terms: usize,
+    pub in_one_document: usize,
+    pub in_two_documents: usize,
+    /// The memory of all terms, in bytes.
+    pub bytes: usize,
+}
+
 impl Terms {
     const TERM_BYTES: usize = 80;
     const BITMAP_BYTES: usize = 96;
@@ -88,6 +97,18 @@ impl Terms {
             self.bytes -= Self::TERM_BYTES + term.len() + bitmap_bytes;
         }
         is_changed
+    }
+
+    pub fn vocabulary(&self) -> Vocabulary {
+        let in_documents = |count| {
+            self.terms.values().filter(|it| matches!(it, Numbers::Few(few) if few.len() == count)).count()
+        };
+        Vocabulary {
+            terms: self.terms.len(),
+            in_one_document: in_documents(1),
+            in_two_documents: in_documents(2),
+            bytes: self.bytes,
+        }
     }
 
     /// Adds the documents with this term to `found`.
@@ -152,6 +173,20 @@ pub(super) fn cost_of(bitmap: &RoaringBitmap) -> usize {
 }
 
 impl Postings {
+    /// About how many bytes the postings grow by if they contain none of these values yet.
+    pub fn bytes_max(value: &Value) -> usize {
+        /// A long text cannot consist of distinct words that are shorter than this on average.
+        const WORD_BYTES: usize = 5;
+        const ENTRY_BYTES: usize = 26;
+        match value {
+            Value::Missing | Value::Vectors(..) => 0,
+            Value::Tags(tags) => tags.len() * (Terms::TERM_BYTES + ENTRY_BYTES),
+            Value::Text(text) => text.bytes() / WORD_BYTES * (Terms::TERM_BYTES + ENTRY_BYTES),
+            Value::Numbers(numbers) => numbers.len() * ENTRY_BYTES,
+            Value::Places(places) => places.len() * ENTRY_BYTES,
+        }
+    }
+
     /// Adds or removes the values of one document.
     pub fn change(&mut self, field: &Field, number: u32, value: &Value, adds: bool) {
         let mut of_number = |value: f64| {

@@ -98,6 +98,12 @@ impl Table {
         old
     }
 
+    pub(super) fn get(&self, number: u32) -> Option<&Arc<Document>> {
+        let page = self.0.get(&(number >> PAGE_BITS))?;
+        let chunk = &page[place_in(page, number >> CHUNK_BITS).ok()?].1;
+        Some(&chunk[place_in(chunk, number).ok()?].1)
+    }
+
     /// Returns a snapshot of the pages that contain at least the first `count` of these documents.
     pub fn share(&self, numbers: &RoaringBitmap, count: usize) -> Shared {
         let mut pages = Vec::new();

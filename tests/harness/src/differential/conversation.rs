@@ -87,6 +87,7 @@ const DOCUMENTS: &[&str] = &[
     "JSON.STRLEN h $..s",
     "FT.CREATE i|j ON JSON|HASH SCHEMA $..n|m1 AS n|n NUMERIC",
     "FT.CREATE i|i ON JSON SCHEMA $..n AS n|n NUMERIC",
+    "FT.ALTER i|j SCHEMA ADD $.s|$.t TAG",
     "FT.DROPINDEX i|j [DD]",
     "FT.ALIASUPDATE k|k i|j",
     "FT.ALIASADD k|k i|j",

@@ -1,0 +1,229 @@
+//! Fills indexes with the keys that already exist, slot by slot.
+//!
+//! All indexes that wait at the same time share one [`Pass`], so a start reads each key once however many
+//! indexes there are. Several threads may work on a pass: each reads ahead on its own [`Walk`], and its
+//! results count only if no other thread has advanced the pass meanwhile.
+
+use std::sync::Arc;
+
+use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_storage::slots::{LockedSlots, Slot};
+
+use crate::catalog::Catalog;
+use crate::document::{Document, StoredKey};
+use crate::indexes::{Indexes, PENDING_BYTES_MAX, Pass, PassId, Position, Read, Stage, State, pending_bytes};
+use crate::sources::Allowance;
+
+/// The approximate number of keys that the index builder reads each time it locks a slot.
+const KEYS_PER_VISIT: usize = if cfg!(test) { 2 } else { 64 };
+/// The builder counts its work in visits of empty slots. Reading a small key takes as long as this many.
+const VISITS_PER_KEY: usize = 8;
+/// Making this many bytes of documents counts as one visit.
+const BYTES_PER_VISIT: usize = 1024;
+
+/// One thread's work on a pass.
+struct Walk {
+    id: PassId,
+    /// The [version](crate::indexes::Passes::version) at which `catalog` and `is_member` were taken.
+    version: u64,
+    catalog: Arc<Catalog>,
+    /// For each rank in the catalog, whether the pass builds that index.
+    is_member: Vec<bool>,
+    /// The position that the pass has reached.
+    from: Position,
+    /// The position that this walk has reached. `None` means that it has read all slots.
+    next: Option<Position>,
+    /// The LSN at the end of the newest change in the slots that have been read so far.
+    lsn: Lsn,
+    /// One of the slots read so far has uncommitted changes of the command that runs this walk.
+    is_uncommitted: bool,
+    /// What was read from the slot that is locked now, and is not in the indexes yet.
+    found: Vec<Found>,
+    found_bytes: usize,
+}
+
+struct Found {
+    rank: usize,
+    key: Box<[u8]>,
+    read: Read,
+}
+
+/// The walk must end, because another thread has advanced its pass, or because the indexes have changed.
+struct Outdated;
+
+impl Walk {
+    /// Reads a key for the indexes of the pass. Returns the work that this took, in visits.
+    fn read(&mut self, stored: StoredKey<'_>) -> usize {
+        let ranks = self.catalog.covering(stored.key);
+        let Some(last) = ranks.iter().rposition(|rank| self.is_member[*rank]) else { return VISITS_PER_KEY };
+        let mut allowance = Allowance::new(stored.value);
+        let bytes_before = self.found_bytes;
+        for &rank in &ranks[..=last] {
+            // An older index uses its part of the allowance even if this pass does not build it.
+            let schema = &self.catalog.schemas[rank];
+            let Some(sources) = allowance.draw(schema).filter(|_| self.is_member[rank]) else { continue };
+            let read = Some(sources.and_then(|it| Document::of_sources(schema, stored, &it, || None)));
+            self.found_bytes += pending_bytes(&read);
+            self.found.push(Found { rank, key: stored.key.into(), read });
+        }
+        (last + 1) * VISITS_PER_KEY + (self.found_bytes - bytes_before) / BYTES_PER_VISIT
+    }
+}
+
+impl Indexes {
+    /// Whether an index is being built, or its build can begin.
+    pub fn has_unbuilt(&self) -> bool {
+        let is_unbuilt = |stage| matches!(stage, Stage::Building(_)) || self.may_resume(stage);
+        !self.catalog.load().schemas.is_empty()
+            && self.state.read().entries.values().any(|entry| is_unbuilt(entry.stage))
+    }
+
+    /// Whether an index that ignores writes should be built again. An index that was too large is retried
+    /// when clearly more memory is available.
+    fn may_resume(&self, stage: Stage) -> bool {
+        match stage {
+            Stage::Building(_) | Stage::Built => false,
+            Stage::Suspended => true,
+            Stage::TooLarge(bytes) => self.room_bytes() > bytes + bytes / 4,
+        }
+    }
+
+    /// Continues the pass that builds the index with this name, or any pass if `name` is `None`, by reading
+    /// about `keys_max` keys. Returns `false` if it had to stop because another command has locked a slot.
+    /// Several threads may call this at the same time.
+    pub fn build(&self, data: &mut LockedSlots<'_>, name: Option<&str>, keys_max: usize) -> bool {
+        self.resume();
+        let mut visits = 0;
+        while visits / VISITS_PER_KEY < keys_max
+            && let Some(mut walk) = self.begin_walk(name)
+        {
+            while let Some(position) = walk.next {
+                walk.is_uncommitted |= data.has_changes() && data.holds(position.slot);
+                let visited = data.visit_for_index(position.slot, |slot| {
+                    self.read_slot(&mut walk, slot, position, &mut visits)?;
+                    let continues = visits / VISITS_PER_KEY < keys_max && walk.next.is_some();
+                    // Documents must be added while their slot is locked, or they could replace newer ones.
+                    // Empty slots need not take the lock of the indexes.
+                    if !continues || !walk.found.is_empty() {
+                        self.add_found(&mut walk)?;
+                    }
+                    Ok(continues)
+                });
+                match visited {
+                    Some(Ok(true)) => {}
+                    Some(Ok(false) | Err(Outdated)) => break,
+                    None => {
+                        _ = self.add_found(&mut walk);
+                        return false;
+                    }
+                }
+            }
+        }
+        true
+    }
+
+    /// Lets the indexes that ignore writes follow them again, if they should be built again. That must happen
+    /// before the first slot is read for them.
+    fn resume(&self) {
+        if self.state.read().entries.values().any(|entry| self.may_resume(entry.stage)) {
+            let State { entries, passes, .. } = &mut *self.state.write();
+            let resumed = entries.values_mut().filter(|entry| self.may_resume(entry.stage));
+            resumed.for_each(|entry| self.rebuild(entry, passes));
+        }
+    }
+
+    fn begin_walk(&self, name: Option<&str>) -> Option<Walk> {
+        let State { entries, catalog, passes, .. } = &*self.state.read();
+        // The most advanced pass goes first. All indexes that are created meanwhile share the next pass.
+        let stage = match name {
+            Some(name) => entries.get(name)?.stage,
+            None => entries.values().map(|entry| entry.stage).max_by_key(|stage| passes.position(*stage))?,
+        };
+        let Stage::Building(id) = stage else { return None };
+        let Pass { next, lsn } = passes.by_id[&id];
+        Some(Walk {
+            id,
+            version: passes.version,
+            catalog: catalog.clone(),
+            is_member: catalog.schemas.iter().map(|schema| entries[&schema.name].stage == stage).collect(),
+            from: next,
+            next: Some(next),
+            lsn,
+            is_uncommitted: false,
+            found: Vec::new(),
+            found_bytes: 0,
+        })
+    }
+
+    /// Reads some keys of a slot, and adds the work to `visits`.
+    fn read_slot(
+        &self,
+        walk: &mut Walk,
+        slot: &Slot,
+        at: Position,
+        visits: &mut usize,
+    ) -> Result<(), Outdated> {
+        *visits += 1;
+        walk.lsn = walk.lsn.max(slot.newest_lsn());
+        let mut outcome = Ok(());
+        let cursor =
+            slot.keyspace(DatabaseId::ZERO).scan(at.cursor, KEYS_PER_VISIT, |key, value, expiry_ms| {
+                if outcome.is_ok() {
+                    *visits += walk.read(StoredKey { key, value, expiry_ms });
+                    if walk.found_bytes > PENDING_BYTES_MAX {
+                        outcome = self.add_found(walk);
+                    }
+                }
+            });
+        walk.next = match cursor {
+            0 => SlotId::new(at.slot.number() + 1).map(|slot| Position { slot, cursor }),
+            _ => Some(Position { cursor, ..at }),
+        };
+        outcome
+    }
+
+    /// Advances the pass to the walk's position, and adds the documents of a slot that is still locked.
+    fn add_found(&self, walk: &mut Walk) -> Result<(), Outdated> {
+        let state = &mut *self.state.write();
+        let position = state.passes.by_id.get(&walk.id).map(|pass| pass.next);
+        if state.passes.version != walk.version || position != Some(walk.from) {
+            return Err(Outdated);
+        }
+        state.has_uncommitted |= walk.is_uncommitted;
+        let is_growing = !walk.found.is_empty();
+        walk.found_bytes = 0;
+        for Found { rank, key, read } in walk.found.drain(..) {
+            let entry =
+                state.entries.get_mut(&walk.catalog.schemas[rank].name).expect("no index was removed");
+            debug_assert_eq!(entry.stage, Stage::Building(walk.id));
+            self.put(entry, &key, read);
+        }
+        while is_growing && self.index_bytes() > self.room_bytes() && self.abandon_largest(state, walk.id) {}
+        match walk.next {
+            Some(next) => {
+                state.passes.by_id.insert(walk.id, Pass { next, lsn: walk.lsn });
+                walk.from = next;
+            }
+            None => {
+                for entry in state.entries.values_mut().filter(|it| it.stage == Stage::Building(walk.id)) {
+                    entry.stage = Stage::Built;
+                    entry.lsn = entry.lsn.max(walk.lsn);
+                }
+                state.prune_passes();
+            }
+        }
+        if state.passes.version == walk.version { Ok(()) } else { Err(Outdated) }
+    }
+
+    /// Stops building the largest index of a pass, so that as many indexes as possible fit into memory.
+    /// Returns `false` if all indexes of the pass are empty.
+    fn abandon_largest(&self, state: &mut State, id: PassId) -> bool {
+        let members = state.entries.values_mut().filter(|entry| entry.stage == Stage::Building(id));
+        let largest = members.max_by_key(|entry| entry.index.memory_bytes());
+        let Some(entry) = largest.filter(|entry| entry.index.memory_bytes() > 0) else { return false };
+        let (name, bytes, room_bytes) = (&entry.schema.name, self.index_bytes(), self.room_bytes());
+        tracing::error!(name, bytes, room_bytes, "an index does not fit into memory, and answers no search");
+        self.clear(entry, Stage::TooLarge(bytes), &mut state.passes);
+        true
+    }
+}

@@ -1,0 +1,221 @@
+//! Puts the changes of a command, a transaction or a script into the indexes, in one step.
+//!
+//! The changed slots are still locked meanwhile. Reading the keys takes most of the time, so that is done
+//! before the lock of the indexes is taken, if possible. The lock is then held until all changes are in.
+
+use std::sync::Arc;
+
+use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_storage::keyspace::Keyspace;
+use holdfast_storage::slots::{Indexer, SlotChanges};
+use smallvec::SmallVec;
+
+use crate::catalog::Catalog;
+use crate::definitions::Definitions;
+use crate::document::{Document, StoredKey};
+use crate::indexes::{Indexes, PENDING_BYTES_MAX, Position, Read, Stage, State, pending_bytes};
+use crate::sources::Allowance;
+
+/// One step may always add this many bytes to the indexes, even if they exceed their room. So ordinary writes
+/// never suspend an index.
+const GROWTH_BYTES_MAX: u64 = 32 << 20;
+
+/// How far the command that made the changes has come.
+#[derive(Clone, Copy)]
+enum Phase {
+    /// The changes are in the log.
+    Committed,
+    /// A transaction or script is about to search its own changes, which may still be rolled back. All other
+    /// commands are locked out until a step in the phase `Resolved` follows.
+    Provisional,
+    /// Provisional changes were committed or rolled back. The slots now show the state at this LSN.
+    Resolved(Lsn),
+}
+
+impl Phase {
+    fn of(changes: &[SlotChanges<'_>], lsn: Option<Lsn>) -> Self {
+        match lsn {
+            None => Self::Provisional,
+            Some(lsn) if changes.iter().any(|change| change.were_shown) => Self::Resolved(lsn),
+            Some(_) => Self::Committed,
+        }
+    }
+}
+
+/// Which keys may have changed.
+enum Scope<'c> {
+    /// Only these keys. Each is listed once, in the order of their first changes.
+    Keys(SmallVec<[ChangedKey<'c>; 2]>),
+    /// Any key, for example after SWAPDB or a full copy.
+    Everything,
+}
+
+struct ChangedKey<'c> {
+    /// The position of the change among all changes of the command.
+    order: u64,
+    key: &'c [u8],
+    keyspace: &'c Keyspace,
+}
+
+impl<'c> Scope<'c> {
+    fn of(changes: &'c [SlotChanges<'_>]) -> Self {
+        if changes.iter().any(|change| change.is_replaced) {
+            return Self::Everything;
+        }
+        let mut keys = SmallVec::<[_; 2]>::from_iter(changes.iter().flat_map(|change| {
+            let keyspace = change.slot.keyspace(DatabaseId::ZERO);
+            change.keys.iter().map(move |(order, key)| ChangedKey { order: *order, key, keyspace })
+        }));
+        if keys.len() > 1 {
+            // Sort the keys, because documents are numbered in the order in which their keys are added.
+            keys.sort_unstable_by_key(|changed| changed.order);
+            let mut seen = foldhash::HashSet::default();
+            keys.retain(|changed| seen.insert(changed.key));
+        }
+        Self::Keys(keys)
+    }
+}
+
+/// The new state of one key for one index.
+struct Update<'c> {
+    /// The rank of the index in the [`Catalog`] with which the key was read.
+    rank: usize,
+    key: &'c [u8],
+    read: Read,
+}
+
+/// The updates for the first keys of a list, and the keys that have not been read yet.
+struct Batch<'c> {
+    updates: Vec<Update<'c>>,
+    unread: &'c [ChangedKey<'c>],
+}
+
+impl Indexer for Indexes {
+    fn publish(&self, changes: &[SlotChanges<'_>], lsn: Option<Lsn>) -> bool {
+        let (phase, scope) = (Phase::of(changes, lsn), Scope::of(changes));
+        let keys = if let Scope::Keys(keys) = &scope { &keys[..] } else { &[] };
+        let new_definitions = changes.iter().find(|change| change.has_definitions);
+
+        // Step 1, without the lock: read the first keys. Usually these are all keys.
+        let catalog = self.catalog.load();
+        let mut batch = self.read_batch(&catalog, if new_definitions.is_none() { keys } else { &[] }, None);
+        let is_plain_write = matches!((phase, &scope), (Phase::Committed, Scope::Keys(_)));
+        if is_plain_write && new_definitions.is_none() && batch.updates.is_empty() {
+            debug_assert!(batch.unread.is_empty(), "only updates can fill a batch");
+            // An index that is defined just now reads these keys when its builder gets their slots.
+            return !catalog.schemas.is_empty();
+        }
+
+        // Step 2: take the lock, and switch to the definitions that apply to the keys.
+        let state = &mut *self.state.write();
+        if let Some(change) = new_definitions {
+            self.redefine(state, Definitions::of(change.slot.keyspace(DatabaseId::INDEXES)));
+        }
+        debug_assert_eq!(state.catalog.schemas.len(), state.entries.len());
+        if new_definitions.is_some() || !Arc::ptr_eq(&catalog, &state.catalog) {
+            batch = Batch { updates: Vec::new(), unread: keys };
+        }
+
+        // Step 3: change the contents of the indexes.
+        let bytes_max = self.room_bytes().max(self.index_bytes() + GROWTH_BYTES_MAX);
+        loop {
+            batch.updates.into_iter().for_each(|update| self.apply(state, update, lsn, bytes_max));
+            if batch.unread.is_empty() {
+                break;
+            }
+            batch = self.read_batch(&state.catalog, batch.unread, Some(state));
+        }
+        if let Scope::Everything = scope {
+            state.entries.values_mut().for_each(|entry| self.rebuild(entry, &mut state.passes));
+            state.prune_passes();
+        }
+
+        // Step 4: record whether other clients may see the indexes, and what their replies must wait for.
+        match phase {
+            Phase::Committed => {}
+            Phase::Provisional => state.has_uncommitted = true,
+            Phase::Resolved(lsn) => state.resolve(lsn),
+        }
+        !state.entries.is_empty()
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        self.index_bytes() + self.cursor_bytes()
+    }
+}
+
+impl State {
+    /// Ends a provisional phase. Any index may contain some of its changes, which had no LSN yet.
+    fn resolve(&mut self, lsn: Lsn) {
+        self.has_uncommitted = false;
+        // An index whose build has not begun gets the LSN from the slots.
+        let has_begun = |stage| self.passes.position(stage) != Some(Position::FIRST);
+        for entry in self.entries.values_mut().filter(|entry| has_begun(entry.stage)) {
+            entry.lsn = entry.lsn.max(lsn);
+        }
+    }
+}
+
+impl Indexes {
+    /// Reads keys until their documents take [`PENDING_BYTES_MAX`]. `locked` is the state if this thread
+    /// holds the lock of the indexes.
+    fn read_batch<'c>(
+        &self,
+        catalog: &Catalog,
+        mut keys: &'c [ChangedKey<'c>],
+        locked: Option<&State>,
+    ) -> Batch<'c> {
+        let mut updates = Vec::new();
+        let mut bytes = 0;
+        while bytes < PENDING_BYTES_MAX
+            && let Some(&ChangedKey { key, keyspace, .. }) = keys.split_off_first()
+        {
+            let ranks = catalog.covering(key);
+            // Expired keys stay in the index until they are deleted, so that the content of an index does not
+            // depend on a clock.
+            let value = if ranks.is_empty() { None } else { keyspace.peek(key, 0) };
+            let mut found = value.map(|value| {
+                (StoredKey { key, value, expiry_ms: keyspace.expiry_ms(key) }, Allowance::new(value))
+            });
+            for rank in ranks {
+                let schema = &catalog.schemas[rank];
+                let previous_in = |state: &State| {
+                    let entry = state.entries.get(&schema.name)?;
+                    Arc::ptr_eq(&entry.schema, schema).then(|| entry.index.get(key))?
+                };
+                let previous = || locked.map_or_else(|| previous_in(&self.state.read()), previous_in);
+                let read = found.as_mut().and_then(|(stored, allowance)| {
+                    let sources = allowance.draw(schema)?;
+                    if locked.is_some_and(|state| !state.entries[&schema.name].stage.follows_writes()) {
+                        return None;
+                    }
+                    Some(
+                        sources.and_then(|sources| Document::of_sources(schema, *stored, &sources, previous)),
+                    )
+                });
+                bytes += pending_bytes(&read);
+                updates.push(Update { rank, key, read });
+            }
+        }
+        Batch { updates, unread: keys }
+    }
+
+    /// Puts an update into its index. The index is suspended if it makes all indexes exceed `bytes_max`.
+    fn apply(&self, state: &mut State, update: Update<'_>, lsn: Option<Lsn>, bytes_max: u64) {
+        let (State { entries, catalog, passes, .. }, Update { rank, key, read }) = (state, update);
+        let entry = entries.get_mut(&catalog.schemas[rank].name).expect("the catalog lists the entries");
+        debug_assert!(Arc::ptr_eq(&entry.schema, &catalog.schemas[rank]));
+        if !entry.stage.follows_writes() {
+            return;
+        }
+        // If the builder has not reached the key yet, it counts the failure. So the failure counts only once.
+        let is_unread = passes.position(entry.stage).is_some_and(|next| next.slot < SlotId::from_key(key));
+        self.put(entry, key, read.filter(|read| read.is_ok() || !is_unread));
+        entry.lsn = entry.lsn.max(lsn.unwrap_or_default());
+        if self.index_bytes() > bytes_max {
+            self.clear(entry, Stage::Suspended, passes);
+        } else if entry.index.is_exhausted() {
+            self.rebuild(entry, passes);
+        }
+    }
+}

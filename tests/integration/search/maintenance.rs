@@ -1,0 +1,186 @@
+//! How indexes follow large keys, small updates, new fields and restarts.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use holdfast_harness::process::Node;
+use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::wait::wait_until;
+
+use super::{SUITE, check, wait_for_search};
+use crate::atomicity::WORKERS;
+
+/// A text of this size that is quick to index.
+fn text_of(mib: usize) -> String {
+    "x".repeat(mib << 20) + " tea"
+}
+
+#[test]
+fn a_key_that_is_too_large_is_a_failure_and_other_keys_are_found() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let mut client = node.client();
+    check(
+        &mut client,
+        "FT.CREATE before SCHEMA body TEXT\nHSET small body tea => 1\nFT.INFO before => num_docs 1",
+    );
+    client.call(&["HSET", "large", "body", &text_of(9)]);
+    let dialogue = "
+        FT.CREATE after SCHEMA body TEXT
+        FT.SEARCH before tea NOCONTENT => = 1 small
+        FT.SEARCH after tea NOCONTENT => = 1 small
+        FT.INFO before => hash_indexing_failures 1
+        FT.INFO after => the key is too large
+        HSET large body tea => 0
+        FT.SEARCH before tea LIMIT 0 0 => = 2";
+    check(&mut client, dialogue);
+}
+
+#[test]
+fn older_indexes_use_the_limit_of_a_key_first_whenever_they_are_built() {
+    let mut node = Node::temporary(SUITE.binary, &[]);
+    // A numeric field rejects the text at once, but uses its part of the limit like any other field.
+    check(&mut node.client(), "FT.CREATE old SCHEMA body NUMERIC\nFT.CREATE middle SCHEMA body NUMERIC");
+    check(&mut node.client(), "FT.CREATE new SCHEMA body TEXT\nFT.INFO new => num_docs 0");
+    node.client().call(&["HSET", "key", "body", &text_of(3)]);
+    let is_missing = |index| format!("FT.INFO {index} => older indexes\nFT.SEARCH {index} tea => = 0");
+    check(&mut node.client(), &format!("{}\nFT.CREATE late SCHEMA body TEXT", is_missing("new")));
+    check(&mut node.client(), &is_missing("late"));
+    node.kill();
+    node.start();
+    check(&mut node.client(), &is_missing("new"));
+    check(&mut node.client(), "FT.ALTER old SCHEMA ADD kind TAG\nFT.SEARCH new tea NOCONTENT => = 1 key");
+    check(&mut node.client(), &format!("{}\nFT.INFO old => older indexes", is_missing("late")));
+}
+
+#[test]
+fn a_long_text_is_found_although_memory_is_too_short_for_its_words() {
+    let node = Node::temporary(SUITE.binary, &["--maxmemory", "8mb"]);
+    let mut client = node.client();
+    check(&mut client, "FT.CREATE index SCHEMA body TEXT NOSTEM\nHSET small body w7 => 1");
+    client.call(&["HSET", "large", "body", &String::from_iter((0..90_000).map(|it| format!("w{it} ")))]);
+    let dialogue = "
+        FT.INFO index => num_terms 1 num_records
+        HINCRBY large views 1 => 1
+        FT.SEARCH index w7 LIMIT 0 0 => = 2
+        FT.SEARCH index w8999* NOCONTENT => = 1 large
+        FT.SEARCH index -w8 NOCONTENT => = 1 small
+        DEL large => 1
+        FT.SEARCH index w7 NOCONTENT => = 1 small";
+    check(&mut client, dialogue);
+}
+
+#[test]
+fn one_script_cannot_fill_the_memory_through_many_indexes() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let mut client = node.client();
+    let limit = client.info::<u64>("used_memory") + (2 << 20);
+    check(&mut client, &format!("CONFIG SET maxmemory {limit}"));
+    let fields = String::from_iter((0..256).map(|field| format!(" f{field} TAG NOINDEX")));
+    for index in 0..8 {
+        check(&mut client, &format!("FT.CREATE {index} SCHEMA{fields}\nFT.INFO {index} => num_docs 0"));
+    }
+    check(&mut client, "EVAL for·i=1,1200·do·redis.call('HSET',i,'f0','tea')·end·return·1 0 => 1");
+    wait_until("the builds to end", || client.info::<u64>("search_indexes_building") == 0);
+    assert!(client.info::<u64>("search_used_memory_indexes") < 2 * limit + (32 << 20));
+    let answers = Vec::from_iter((0..8).map(|index| client.say(&format!("FT.SEARCH {index} * LIMIT 0 0"))));
+    assert!(answers.iter().all(|it| it == "1200" || it.contains("does not fit")), "{answers:?}");
+    assert!(answers.iter().any(|it| it == "1200"), "{answers:?}");
+    let failed = answers.iter().position(|it| it != "1200").unwrap();
+    let drops =
+        (0..8).filter(|index| *index != failed).map(|index| format!("FT.DROPINDEX {index} => QUEUED\n"));
+    check(&mut client, &format!("MULTI\n{}EXEC", String::from_iter(drops)));
+    check(&mut client, &format!("FT.SEARCH {failed} * LIMIT 0 0 => = 1200"));
+}
+
+#[test]
+fn an_update_keeps_the_long_fields_that_it_does_not_change_and_replaces_the_others() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let long = "·filler".repeat(30);
+    let dialogue = format!(
+        r#"
+        FT.CREATE hashes SCHEMA title TEXT SORTABLE body TEXT views NUMERIC
+        FT.CREATE documents ON JSON SCHEMA $.notes[*] AS notes TEXT
+        HSET a title zebra{long} body tea{long} => 2
+        HSET b title apple{long} body tea{long} => 2
+        HINCRBY a views 1 => 1
+        HSET b body cup{long} => 0
+        FT.SEARCH hashes tea·@views:[1·1] NOCONTENT => = 1 a
+        FT.SEARCH hashes cup NOCONTENT => = 1 b
+        FT.SEARCH hashes * SORTBY title DESC NOCONTENT => = 2 a b
+        FT.SEARCH hashes * SORTBY title NOCONTENT => = 2 b a
+        JSON.SET c $ {{"notes":["tea","pot{long}"]}}
+        EXPIRE c 1000 => 1
+        FT.SEARCH documents tea NOCONTENT => = 1 c
+        JSON.SET c $.notes[0] "cup"
+        FT.SEARCH documents cup·-@notes:tea NOCONTENT => = 1 c
+        DEL a b c => 3
+        INFO modules => search_used_memory_indexes:0"#
+    );
+    check(&mut node.client(), &dialogue);
+}
+
+#[test]
+fn a_vector_search_is_exact_while_its_results_change() {
+    let node = Node::temporary(SUITE.binary, &WORKERS);
+    let dialogue = "
+        FT.CREATE index ON JSON SCHEMA $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2
+        EVAL for·i=1,4000·do·redis.call('JSON.SET',i,'$','{\"v\":['..i..']}')·end·return·1 0 => 1
+        FT.INFO index => num_docs 4000";
+    let mut client = node.client();
+    check(&mut client, dialogue);
+    let is_over = AtomicBool::new(false);
+    let replies = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // At each point in time, exactly one of the keys 1 and 4000 is the nearest, and the other is far.
+            let swap = "EVAL redis.call('RENAME',1,0)·redis.call('RENAME',4000,1)·redis.call('RENAME',0,4000)·return·1 0";
+            let mut writer = node.client();
+            while !is_over.load(Relaxed) {
+                check(&mut writer, &format!("{swap} => 1\nEXPIRE 2 1000 => 1"));
+            }
+        });
+        let search = "FT.SEARCH index *=>[KNN·3·@v·$v] PARAMS 2 v \0\0\0\0 RETURN 1 v DIALECT 2";
+        let search = Vec::from_iter(search.split(' ').map(|word| word.replace('·', " ")));
+        let replies = Vec::from_iter((0..30).map(|_| client.call(&search).flat()));
+        is_over.store(true, Relaxed);
+        replies
+    });
+    let expected = ["1", "4000"].map(|first| format!("3 {first} v [1] 2 v [2] 3 v [3]"));
+    assert!(replies.iter().all(|reply| expected.contains(reply)), "{replies:?}");
+}
+
+#[test]
+fn an_index_that_has_fitted_into_memory_can_be_created_again() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let mut client = node.client();
+    let fill = "for·i=1,4000·do·local·t={}·for·j=1,10·do·t[j]='w'..math.random(5000)·end·\
+                redis.call('HSET',i,'body',table.concat(t,'·'))·end·return·1";
+    let create = "FT.CREATE index SCHEMA body TEXT NOSTEM";
+    check(&mut client, &format!("EVAL {fill} 0 => 1\n{create}\nFT.INFO index => num_docs 4000"));
+    let limit = client.info::<u64>("used_memory") + 100_000;
+    check(&mut client, &format!("CONFIG SET maxmemory {limit}\nFT.DROPINDEX index\n{create}"));
+    check(&mut client, "FT.SEARCH index * LIMIT 0 0 => = 4000");
+}
+
+#[test]
+fn ft_alter_adds_fields_for_existing_keys_and_keeps_aliases() {
+    let mut node = Node::temporary(SUITE.binary, &[]);
+    let dialogue = "
+        FT.CREATE shop PREFIX 1 item: SCHEMA kind TAG
+        FT.ALIASADD store shop
+        HSET item:1 kind tea price 4 name leaves => 3
+        FT.ALTER none SCHEMA ADD price NUMERIC => Unknown Index name
+        FT.ALTER shop SCHEMA ADD kind TEXT => Duplicate field
+        FT.ALTER shop SCHEMA ADD SORTABLE NOINDEX => not supported
+        FT.ALTER shop SCHEMA ADD noindex AS tag TAG => ERR
+        FT.ALTER shop SKIPINITIALSCAN SCHEMA ADD price NUMERIC => not supported
+        MULTI
+        FT.ALTER store SCHEMA ADD price NUMERIC SORTABLE name AS title TEXT => QUEUED
+        FT.SEARCH shop @price:[4·4] NOCONTENT => QUEUED
+        EXEC => = OK 1 item:1
+        ACL SETUSER other on nopass +@search ~other:*
+        AUTH other any
+        FT.ALTER shop SCHEMA ADD colour TAG => NOPERM";
+    check(&mut node.client(), dialogue);
+    node.kill();
+    node.start();
+    check(&mut node.client(), "FT.SEARCH store @title:leaves·@kind:{tea} NOCONTENT => = 1 item:1");
+}
