@@ -154,9 +154,11 @@ fn fields_of(timeout: Duration, line: &NodeLine, login: &Login) -> Result<Answer
     Ok(Ok(all))
 }
 
-/// Whether all problems of the nodes may be caused by the reconnecting that follows a planned failover.
+/// Whether all problems of the nodes may be caused by the reconnecting that follows a planned failover, or by
+/// the build of small indexes that follows a start.
 fn is_settling(cluster: &ClusterState) -> bool {
-    cluster.nodes.iter().any(|node| node.state.may_be_reconnecting())
+    let is_building = stats(&cluster.nodes).any(|(_, stats)| stats.safety.is_restoring_indexes);
+    (is_building || cluster.nodes.iter().any(|node| node.state.may_be_reconnecting()))
         && cluster.nodes.iter().all(|node| node.stats.is_some())
 }
 
@@ -244,7 +246,7 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
         text += "jobs     a crash can lose a job on its way to a worker. If jobs may run twice, configure:\n";
         text += &format!("         at-least-once-keys {}\n", patterns.join(" "));
     }
-    for (node, stats) in stats(&cluster.nodes) {
+    for (node, stats) in stats(&cluster.nodes).filter(|(_, stats)| !stats.safety.is_restoring_indexes) {
         if let Some(percent) = stats.safety.index_built_percent {
             text += &format!(
                 "search   {} is building an index ({percent} %); searches in that index wait\n",

@@ -209,6 +209,8 @@ pub struct Safety {
     pub damage: String,
     /// While the node builds indexes: the progress of the least advanced index, in percent.
     pub index_built_percent: Option<u64>,
+    /// The node is still building the indexes that it lost by a start or a full copy.
+    pub is_restoring_indexes: bool,
     /// The version of its program.
     pub version: String,
     /// The format level that it writes.

@@ -169,6 +169,9 @@ impl Endpoints {
                     _ => check(self.why_not_ready()),
                 }
             }
+            ("/rollout", Some(node)) if node.is_restoring_indexes() => {
+                check(self.why_not_ready().or(Some("building its search indexes")))
+            }
             ("/readyz" | "/rollout", _) => check(self.why_not_ready()),
             ("/writable", node) => check(self.why_not_ready().or_else(|| {
                 let node = node?;
@@ -251,6 +254,28 @@ mod tests {
             (ready.status, &ready.body[..]),
             (StatusCode::SERVICE_UNAVAILABLE, &b"loading its data\n"[..])
         );
+    }
+
+    #[cfg(not(feature = "simulation"))]
+    #[test]
+    fn a_rolling_update_waits_for_the_indexes_after_a_start_but_not_after_ft_create() {
+        use crate::node::testing::{TestNode, block_on};
+
+        let (test, endpoints) = (TestNode::standalone(), Endpoints::default());
+        endpoints.begin(test.node.clone());
+        let state = || {
+            let [ready, rollout] = ["/readyz", "/rollout"].map(|path| block_on(endpoints.get(path)).status);
+            let info = test.client().call("INFO safety");
+            assert_eq!(info.contains("indexes_restoring:1"), info.contains("problem_index_build:"));
+            (ready.as_u16(), rollout.as_u16(), info.contains("problem_index_build:"))
+        };
+        // Nothing builds the indexes of a test node, so this node has not finished its start.
+        test.client().call("FT.CREATE first SCHEMA kind TAG");
+        assert_eq!(state(), (200, 503, true));
+        while test.node.tend_indexes(&mut Default::default(), 1000) {}
+        assert_eq!(state(), (200, 200, false));
+        test.client().call("FT.CREATE second SCHEMA kind TAG");
+        assert_eq!(state(), (200, 200, false));
     }
 
     #[tokio::test]

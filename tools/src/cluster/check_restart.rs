@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_server::health::node_state::NodeState;
+use holdfast_server::health::report::Node;
 use holdfast_server::health::state::ClusterState;
 
 use crate::client::errors::Failure;
@@ -202,6 +203,13 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
             node.address
         );
     }
+    let is_restoring = |node: &&Node| node.stats.iter().any(|it| it.safety.is_restoring_indexes);
+    if let Some(node) = cluster.nodes.iter().find(is_restoring) {
+        bail!(
+            "{} is still building its search indexes. Wait until it has finished: holdfast status shows the progress",
+            node.address
+        );
+    }
     let Some(first) = named.iter().position(|(_, id)| is_well(*id)) else { return Ok(()) };
     // The nodes listed before the first healthy node are restarted first, and they may be the members that do
     // not answer.
@@ -218,7 +226,7 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_server::health::report::{Node, NodeStats};
+    use holdfast_server::health::report::NodeStats;
 
     use super::*;
 
@@ -244,6 +252,15 @@ mod tests {
         let node = Node { id: "a".into(), is_well: true, stats: Some(stats), ..Node::default() };
         let cluster = ClusterState { nodes: vec![node], ..ClusterState::default() };
         assert!(judge(&cluster, &[("a", Some("a"))]).unwrap_err().to_string().contains("may fail"));
+    }
+
+    #[test]
+    fn no_node_is_restarted_while_one_builds_its_indexes_after_a_start() {
+        let mut stats = NodeStats::default();
+        stats.safety.is_restoring_indexes = true;
+        let node = Node { id: "a".into(), is_well: true, stats: Some(stats), ..Node::default() };
+        let cluster = ClusterState { nodes: vec![node], ..ClusterState::default() };
+        assert!(judge(&cluster, &[("a", Some("a"))]).unwrap_err().to_string().contains("search indexes"));
     }
 
     #[test]

@@ -35,6 +35,7 @@ pub fn stats(own: &Fields) -> NodeStats {
             permissions: text("users_in_files_digest"),
             prefers_files: text("users_from_file") == "1",
             index_built_percent: number("index_built_percent"),
+            is_restoring_indexes: text("indexes_restoring") == "1",
             version: text("holdfast_version"),
             format_level: number("format_level").unwrap_or_default(),
             directory_format_level: number("format_level_of_directory").unwrap_or_default(),
