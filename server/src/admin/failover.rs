@@ -85,8 +85,10 @@ pub fn failover(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             _ => return Err(CommandError::Syntax),
         };
     }
+    let successor =
+        target.map_or(handover::Successor::Best(context.node.own_indexes()), handover::Successor::At);
     Ok(Next::ok_later(protocol, async move {
-        handover::hand_over(&cluster, target, timeout_ms).await.map_err(failed)
+        handover::hand_over(&cluster, successor, timeout_ms).await.map_err(failed)
     }))
 }
 

@@ -2,6 +2,7 @@
 //! This module only starts the handover and waits for it. The master and its successor carry it out, as for
 //! CLUSTER FAILOVER.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use holdfast_cluster::election::handover::{HANDOVER_MS_MAX, handover_to_best_replica};
@@ -9,8 +10,10 @@ use holdfast_cluster::gossip::view::{Health, NodeView, View};
 use holdfast_cluster::registry::change::{Change, Outcome};
 use holdfast_cluster::registry::shard_config::{Pending, ShardConfig};
 use holdfast_ids::{Epoch, NodeId, ShardId};
+use holdfast_net::wire::frame::FrameKind;
 use holdfast_replication::Handle;
 
+use super::member_stats;
 use super::route::route_of_set;
 use crate::platform;
 
@@ -19,6 +22,27 @@ const TIMEOUT_MS: u64 = 2 * HANDOVER_MS_MAX;
 /// After a proposal has been refused, this member waits at most this long for the registry change that caused
 /// the refusal, before it retries.
 const VIEW_MS_MAX: u64 = 1000;
+/// How long a replica may take to report on its search indexes.
+const STATS_MS_MAX: u64 = 300;
+
+/// The replica that should become master.
+pub enum Successor {
+    /// The replica with this host and port.
+    At((String, u16)),
+    /// The best replica, according to this member's state of search.
+    Best(OwnIndexes),
+}
+
+/// The state of this member's search indexes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OwnIndexes {
+    /// No index is defined, so no time is spent on asking the replicas about theirs.
+    Undefined,
+    /// At least one index cannot be searched now, for example because it is being built.
+    Lacking,
+    /// All indexes can be searched.
+    Built,
+}
 
 /// Why the master has not changed, as far as this member knows. Displays as the error reply of FAILOVER.
 #[derive(Debug, PartialEq, Eq)]
@@ -99,9 +123,59 @@ fn is_at(node: &NodeView, (host, port): &(String, u16)) -> bool {
         && (address.port == *port || service_port == Some(*port))
 }
 
+/// Asks the replicas which of them cannot search all indexes now. Gossip does not carry this.
+async fn replicas_lacking_indexes(cluster: &Handle, own: OwnIndexes) -> BTreeSet<NodeId> {
+    let view = cluster.view();
+    let mut lacking = BTreeSet::new();
+    let Ok((_, shard_config)) = shard_config_of_set(&view) else { return lacking };
+    let answering = view.replicas_of(shard_config.master).filter(|node| node.liveness.health == Health::Fine);
+    let replicas = Vec::from_iter(answering.map(|node| node.record.id));
+    for &id in replicas.iter().filter(|_| replicas.len() > 1 && own != OwnIndexes::Undefined) {
+        if id == view.routes.me {
+            lacking.extend((own == OwnIndexes::Lacking).then_some(id));
+            continue;
+        }
+        let ask =
+            async { member_stats::ask(&mut cluster.dial_server(id, FrameKind::NodeStats).await.ok()?).await };
+        let stats = platform::within_ms(STATS_MS_MAX, ask).await.flatten();
+        let has = |field| stats.as_ref().is_some_and(|stats| stats.contains_key(field));
+        lacking.extend((has("index_built_percent") || has("problem_index")).then_some(id));
+    }
+    lacking
+}
+
+/// Builds the registry change that begins a handover to a replica that is not in `avoided`. Returns `None` if
+/// that set is empty, or if no other replica is in sync and keeps up.
+fn beginning_without(view: &View, avoided: &BTreeSet<NodeId>) -> Option<Change> {
+    let (_, shard_config) = shard_config_of_set(view).ok().filter(|_| !avoided.is_empty())?;
+    let positions = |id: NodeId| {
+        let liveness = view.node(id)?.liveness;
+        let keeps_up = liveness.health == Health::Fine && !liveness.is_overdue(view.taken_ms);
+        let is_suitable = keeps_up && shard_config.counts_as_in_sync(id) && !avoided.contains(&id);
+        liveness.positions.filter(|at| is_suitable && !at.stalls)
+    };
+    handover_to_best_replica(&view.registry, shard_config.master, positions).ok()
+}
+
+/// For a master that is about to stop: if only some replicas have their search indexes, proposes a handover
+/// to one of those. The caller must still ask for the usual handover, which is refused while this one runs.
+pub async fn begin_if_indexes_decide(cluster: &Handle, own: OwnIndexes) {
+    let can_write =
+        cluster.view().myself().and_then(|me| me.liveness.positions).is_some_and(|at| at.can_write);
+    let avoided = if can_write { replicas_lacking_indexes(cluster, own).await } else { BTreeSet::new() };
+    let change = beginning_without(&cluster.view(), &avoided);
+    if let Some(change) = change {
+        platform::within_ms(VIEW_MS_MAX, cluster.propose(change)).await;
+    }
+}
+
 /// Builds the registry change that begins a handover to the replica at `target`, or to the best replica if
-/// there is no target.
-fn beginning(view: &View, target: Option<&(String, u16)>) -> Result<Change, HandoverError> {
+/// there is no target. A replica in `avoided` is chosen only if no other replica is suitable.
+fn beginning(
+    view: &View,
+    target: Option<&(String, u16)>,
+    avoided: &BTreeSet<NodeId>,
+) -> Result<Change, HandoverError> {
     let (_, shard_config) = shard_config_of_set(view)?;
     let answering = |id| view.node(id).filter(|node| node.liveness.health == Health::Fine);
     let is_meant = |node: &&NodeView| target.is_none_or(|target| is_at(node, target));
@@ -116,6 +190,9 @@ fn beginning(view: &View, target: Option<&(String, u16)>) -> Result<Change, Hand
     if target.is_some() && !view.replicas_of(shard_config.master).any(|node| is_meant(&node)) {
         return Err(HandoverError::NotAReplica);
     }
+    if let Some(change) = beginning_without(view, avoided) {
+        return Ok(change);
+    }
     let positions = |id: NodeId| {
         let node = answering(id).filter(is_meant)?;
         let mut at = node.liveness.positions?;
@@ -128,17 +205,17 @@ fn beginning(view: &View, target: Option<&(String, u16)>) -> Result<Change, Hand
         .map_err(|_| HandoverError::NoSuccessor)
 }
 
-/// Hands the master's role over to the replica at `target`, or to the best replica if there is no target.
-/// Returns when that replica is master. After `timeout_ms` the handover is aborted.
+/// Hands the master's role over to a replica. Returns when that replica is master. After `timeout_ms` the
+/// handover is aborted.
 ///
 /// # Errors
 /// When the handover cannot begin, or does not end with a new master.
 pub async fn hand_over(
     cluster: &Handle,
-    target: Option<(String, u16)>,
+    successor: Successor,
     timeout_ms: Option<u64>,
 ) -> Result<(), HandoverError> {
-    let (epoch, to) = begin(cluster, target.as_ref()).await?;
+    let (epoch, to) = begin(cluster, &successor).await?;
     if let Some(timeout_ms) = timeout_ms.filter(|ms| *ms < TIMEOUT_MS) {
         if let Some(outcome) = platform::within_ms(timeout_ms, outcome(cluster, epoch, to)).await {
             return outcome;
@@ -157,9 +234,13 @@ pub async fn hand_over(
 /// Proposes the handover, and returns its epoch and the successor. A proposal is refused if the in-sync set
 /// has changed since this member's view. In that case it is retried once with the newer view, unless the
 /// master has changed.
-async fn begin(cluster: &Handle, target: Option<&(String, u16)>) -> Result<(Epoch, NodeId), HandoverError> {
+async fn begin(cluster: &Handle, successor: &Successor) -> Result<(Epoch, NodeId), HandoverError> {
+    let (target, avoided) = match successor {
+        Successor::At(address) => (Some(address), BTreeSet::new()),
+        Successor::Best(own) => (None, replicas_lacking_indexes(cluster, *own).await),
+    };
     let propose = async |view: &View| {
-        let change = beginning(view, target)?;
+        let change = beginning(view, target, &avoided)?;
         let Change::BeginHandover { to, .. } = change else {
             unreachable!("`beginning` makes no other change")
         };

@@ -7,6 +7,7 @@ use holdfast_cluster::gossip::view::{Health, NodeView, View};
 use holdfast_replication::Handle;
 use holdfast_storage::checkpoint::pass::PassError;
 
+use crate::cluster::handover;
 use crate::node::Node;
 use crate::platform;
 
@@ -35,7 +36,11 @@ pub async fn hand_over(node: &Node) {
     let longest_ms = node.config.snapshot().shutdown_timeout * 1000;
     let redirected = node.stats.redirections.get();
     let mut refusal = None;
-    match platform::within_ms(longest_ms, until_replaced(cluster, &mut refusal)).await {
+    let replaced = async {
+        handover::begin_if_indexes_decide(cluster, node.own_indexes()).await;
+        until_replaced(cluster, &mut refusal).await
+    };
+    match platform::within_ms(longest_ms, replaced).await {
         Some(Ok(())) => {
             let took_ms = now_ms() - began_ms;
             tracing::info!(took_ms, "this master has handed over its role before stopping");

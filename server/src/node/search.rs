@@ -20,6 +20,7 @@ use super::{Node, permission};
 use crate::acl::Subject;
 use crate::client::long_search::{Found, LongSearch};
 use crate::client::session::Session;
+use crate::cluster::handover::OwnIndexes;
 use crate::platform;
 
 /// What a search may spend on its client's worker: about 2 ms. Simulations have only a few documents.
@@ -61,6 +62,19 @@ impl Node {
     /// same time.
     pub fn is_restoring_indexes(&self) -> bool {
         self.search.is_starting.load(Relaxed) && self.search.indexes.has_unbuilt()
+    }
+
+    /// The state of this node's indexes, for the choice of a successor.
+    pub(crate) fn own_indexes(&self) -> OwnIndexes {
+        if !self.has_index_definitions() {
+            OwnIndexes::Undefined
+        } else if !self.config.snapshot().search_indexes
+            || self.search.indexes.statuses().iter().any(|status| status.percent_built < 100)
+        {
+            OwnIndexes::Lacking
+        } else {
+            OwnIndexes::Built
+        }
     }
 
     /// Runs an FT command.

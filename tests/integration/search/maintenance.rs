@@ -184,3 +184,30 @@ fn ft_alter_adds_fields_for_existing_keys_and_keeps_aliases() {
     node.start();
     check(&mut node.client(), "FT.SEARCH store @title:leaves·@kind:{tea} NOCONTENT => = 1 item:1");
 }
+
+#[test]
+fn a_planned_handover_prefers_a_replica_that_can_search() {
+    let mut set = ReplicaSet::formed(SUITE, "successor", &[]);
+    wait_for_search(&set);
+    // Of two equal replicas, the one with the higher id is chosen.
+    let mut replicas = [1, 2];
+    replicas.sort_by_key(|member| set.nodes[*member].say("CLUSTER MYID"));
+    let [able, unable] = replicas;
+    set.nodes[unable].terminate();
+    set.nodes[unable].add_options(&["--search-indexes", "no"]);
+    set.restart(unable);
+    check(&mut set.client(0), "FT.CREATE index SCHEMA kind TAG");
+    let settle = |set: &ReplicaSet| {
+        assert_eq!(set.wait_until_settled(), 0);
+        replicas.iter().for_each(|replica| set.wait_caught_up(0, *replica));
+        check(&mut set.client(able), "FT.INFO index => num_docs");
+    };
+    settle(&set);
+    check(&mut set.client(0), "FAILOVER");
+    assert_eq!(set.wait_until_settled(), able);
+    set.hand_over_to(0);
+    settle(&set);
+    set.nodes[0].terminate();
+    wait_until("a new master", || replicas.iter().any(|it| set.nodes[*it].say("ROLE").starts_with("master")));
+    assert!(set.nodes[able].say("ROLE").starts_with("master"));
+}

@@ -372,7 +372,8 @@ impl Client {
         permission::check(&self.node, &self.session, &subject, Place::Request)?;
         let audited = AuditedCommand::new(id.spec(), arguments, &self.session.info);
         audited.log_begun();
-        let outcome = handover::hand_over(&self.cluster, None, None).await;
+        let successor = handover::Successor::Best(self.node.own_indexes());
+        let outcome = handover::hand_over(&self.cluster, successor, None).await;
         match &outcome {
             Ok(()) => audited.log_done(),
             Err(error) => audited.log_error(&error.to_string()),
