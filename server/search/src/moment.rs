@@ -165,12 +165,18 @@ impl Clock {
 /// The first state of an attempt: candidates that are valid except for the documents that `watch` has noted.
 /// They belong to no single point in time. An attempt that fails leaves this state to the next attempt.
 struct Collected<'q> {
-    /// The [generation](crate::indexes::Entry::generation) of the index that the numbers refer to.
-    generation: u64,
+    query: &'q Query,
     candidates: Candidates<'q>,
     watch: Arc<Watch>,
     /// How an earlier attempt has ranked the candidates, and the statistics that its scores were based on.
     ranking: Option<(Shortlist, Statistics)>,
+}
+
+/// The candidates for each query of a search.
+struct Collection<'q, const N: usize> {
+    /// The [generation](crate::indexes::Entry::generation) of the index that the numbers refer to.
+    generation: u64,
+    parts: [Collected<'q>; N],
 }
 
 /// The second state of an attempt: what was taken from the index under one lock. This fixes the point in time
@@ -202,6 +208,45 @@ impl Settled {
     }
 }
 
+impl<'q> Collected<'q> {
+    /// Corrects the candidates for the changes that the index has had up to now.
+    fn settle(&mut self, index: &Index, now_ms: u64, wanted: usize, budget: &Work<'_>) -> Settled {
+        let Candidates { numbers, unchecked } = &mut self.candidates;
+        let doubtful = index.settle(numbers, &self.watch, now_ms);
+        let are_all_matches = unchecked.is_empty() && doubtful.is_empty() && self.query.nearest.is_none();
+        let needed = if are_all_matches { wanted } else { usize::MAX };
+        // If the budget is used up, the attempt ends without reading the table.
+        let needed = if budget.spend(needed.min(numbers.len() as usize)) { needed } else { 0 };
+        Settled {
+            now_ms,
+            doubtful,
+            table: index.table.share(numbers, needed),
+            statistics: index.statistics(),
+        }
+    }
+
+    /// Turns the candidates into matches. [`Self::take_back`] gets them back.
+    fn moment<'m>(&mut self, settled: &'m Settled, schema: &'m Schema, work: &'m Work<'m>) -> Moment<'m>
+    where
+        'q: 'm,
+    {
+        let evaluator = Evaluator { schema, now_ms: settled.now_ms, work };
+        let numbers = settled.verify(std::mem::take(&mut self.candidates), self.query, evaluator);
+        let (shortlist, statistics) = match self.ranking.take() {
+            Some((shortlist, statistics)) => (Some(shortlist.without(&settled.doubtful)), statistics),
+            None => (None, settled.statistics),
+        };
+        let shortlist = RefCell::new(shortlist);
+        Moment { evaluator, query: self.query, table: &settled.table, numbers, statistics, shortlist }
+    }
+
+    /// Keeps the matches of an attempt that has failed, as the candidates of the next attempt.
+    fn take_back(&mut self, moment: Moment<'_>) {
+        self.candidates = Candidates { numbers: moment.numbers, unchecked: Vec::new() };
+        self.ranking = moment.shortlist.into_inner().map(|shortlist| (shortlist, moment.statistics));
+    }
+}
+
 impl Indexes {
     /// Calls `read` with an index, unless the index has been cleared or removed since it had this generation.
     fn read_generation(&self, schema: &Schema, generation: u64, read: impl FnOnce(&Index)) -> Option<()> {
@@ -222,7 +267,19 @@ impl SearchContext<'_, '_, '_> {
         wanted: usize,
         mut work: impl FnMut(&Moment<'_>, &mut DataContext<'_, '_>) -> Result<R, Stop>,
     ) -> CommandResult<R> {
-        self.start_timeout(query)?;
+        self.at_one_moment_for_all(schema, [query], wanted, |[moment], call| work(moment, call))
+    }
+
+    /// As [`Self::at_one_moment`], with the matches of several queries at the same point in time. The TIMEOUT
+    /// of the first query applies to all.
+    pub(crate) fn at_one_moment_for_all<R, const N: usize>(
+        &mut self,
+        schema: &Arc<Schema>,
+        queries: [&Query; N],
+        wanted: usize,
+        mut work: impl FnMut(&[Moment<'_>; N], &mut DataContext<'_, '_>) -> Result<R, Stop>,
+    ) -> CommandResult<R> {
+        self.start_timeout(queries[0])?;
         let reply_start = self.call.reply.position();
         let mut clock = if self.origin.is_some() || self.call.data.holds_any() {
             Clock::Frozen(self.call.data.now_ms())
@@ -234,33 +291,24 @@ impl SearchContext<'_, '_, '_> {
             if attempt == Attempt::Alone {
                 self.exclude_others();
             }
-            let (mut collected, budget) = self.collect(schema, query, earlier.take())?;
-            let Some(settled) = self.settle(schema, query, wanted, &mut collected, &mut clock, &budget)?
-            else {
+            let (mut collection, budget) = self.collect(schema, queries, earlier.take())?;
+            let Some(settled) = self.settle(schema, wanted, &mut collection, &mut clock, &budget)? else {
                 continue;
             };
-            let Collected { generation, candidates, watch, ranking } = collected;
-            let evaluator = Evaluator { schema, now_ms: settled.now_ms, work: &budget };
-            let numbers = settled.verify(candidates, query, evaluator);
+            let moments =
+                std::array::from_fn(|at| collection.parts[at].moment(&settled[at], schema, &budget));
             budget.check()?;
-            let (shortlist, statistics) = match ranking {
-                Some((shortlist, statistics)) => (Some(shortlist.without(&settled.doubtful)), statistics),
-                None => (None, settled.statistics),
-            };
-            let shortlist = RefCell::new(shortlist);
-            let moment = Moment { evaluator, query, table: &settled.table, numbers, statistics, shortlist };
-            let result = work(&moment, self.call);
+            let result = work(&moments, self.call);
             budget.check()?;
             // Clearing an index does not mark its documents as replaced, so `work` cannot have noticed that.
-            let was_cleared = self.indexes.read_generation(schema, generation, |_| ()).is_none();
+            let was_cleared = self.indexes.read_generation(schema, collection.generation, |_| ()).is_none();
             match result {
                 Ok(result) if !was_cleared => return Ok(result),
                 Err(Stop::Failed(error)) => return Err(error),
                 Ok(_) | Err(Stop::Changed) => self.call.reply.truncate_to(reply_start),
             }
-            let candidates = Candidates { numbers: moment.numbers, unchecked: Vec::new() };
-            let ranking = moment.shortlist.into_inner().map(|shortlist| (shortlist, statistics));
-            earlier = Some(Collected { generation, candidates, watch, ranking });
+            collection.parts.iter_mut().zip(moments).for_each(|(part, moment)| part.take_back(moment));
+            earlier = Some(collection);
         }
         Err(RunAgain::DataChanged.into())
     }
@@ -276,55 +324,53 @@ impl SearchContext<'_, '_, '_> {
 impl<'a> SearchContext<'a, '_, '_> {
     /// Begins an attempt: returns its candidates and its budget. The candidates of the `earlier` attempt are
     /// reused, unless the index has been cleared since.
-    fn collect<'q>(
+    fn collect<'q, const N: usize>(
         &mut self,
         schema: &Arc<Schema>,
-        query: &'q Query,
-        earlier: Option<Collected<'q>>,
-    ) -> CommandResult<(Collected<'q>, Work<'a>)> {
-        // The watch begins before the first candidate is read, so that it misses no change.
-        let (watch, generation, bytes, statistics) = self.with_index(schema, |entry| {
-            (entry.index.watch(), entry.generation, entry.index.memory_bytes(), entry.index.statistics())
+        queries: [&'q Query; N],
+        earlier: Option<Collection<'q, N>>,
+    ) -> CommandResult<(Collection<'q, N>, Work<'a>)> {
+        // A watch begins before the first candidate is read, so that it misses no change.
+        let (watches, generation, bytes, statistics) = self.with_index(schema, |entry| {
+            let watches = queries.map(|query| (query, entry.index.watch()));
+            (watches, entry.generation, entry.index.memory_bytes(), entry.index.statistics())
         })?;
         let budget = self.budget(bytes);
         if let Some(earlier) = earlier.filter(|earlier| earlier.generation == generation) {
-            debug_assert!(earlier.candidates.unchecked.is_empty(), "an attempt leaves only tested matches");
             return Ok((earlier, budget));
         }
         let access =
             |read: &mut dyn FnMut(&Index)| _ = self.indexes.read_generation(schema, generation, read);
-        let candidates = match statistics.documents {
-            0 => Candidates::default(),
-            _ => Finder { schema, access: &access, work: &budget }.candidates(&query.condition),
-        };
-        Ok((Collected { generation, candidates, watch, ranking: None }, budget))
+        let parts = watches.map(|(query, watch)| {
+            let candidates = match statistics.documents {
+                0 => Candidates::default(),
+                _ => Finder { schema, access: &access, work: &budget }.candidates(&query.condition),
+            };
+            Collected { query, candidates, watch, ranking: None }
+        });
+        Ok((Collection { generation, parts }, budget))
     }
 
     /// Fixes the point in time of an attempt, and corrects its candidates for the changes up to that time.
     /// Returns `None` if the index has been cleared since the candidates were collected.
-    fn settle(
+    fn settle<const N: usize>(
         &mut self,
         schema: &Arc<Schema>,
-        query: &Query,
         wanted: usize,
-        Collected { generation, candidates, watch, .. }: &mut Collected<'_>,
+        collection: &mut Collection<'_, N>,
         clock: &mut Clock,
         budget: &Work<'_>,
-    ) -> CommandResult<Option<Settled>> {
+    ) -> CommandResult<Option<[Settled; N]>> {
         self.with_index(schema, |entry| {
             entry.check()?;
-            if entry.generation != *generation {
+            if entry.generation != collection.generation {
                 return Ok(None);
             }
             // The clock is read under the index's lock, so no write in the index is newer than this time.
             let now_ms = clock.read();
-            let doubtful = entry.index.settle(&mut candidates.numbers, watch, now_ms);
-            let are_all_matches =
-                candidates.unchecked.is_empty() && doubtful.is_empty() && query.nearest.is_none();
-            let needed = if are_all_matches { wanted } else { usize::MAX };
-            budget.afford(needed.min(candidates.numbers.len() as usize), 1)?;
-            let table = entry.index.table.share(&candidates.numbers, needed);
-            Ok(Some(Settled { now_ms, doubtful, table, statistics: entry.index.statistics() }))
+            let parts = collection.parts.each_mut();
+            let settled = parts.map(|part| part.settle(&entry.index, now_ms, wanted, budget));
+            budget.check().map(|()| Some(settled))
         })?
     }
 }
