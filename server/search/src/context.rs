@@ -33,6 +33,8 @@ pub struct SearchContext<'a, 'c, 's> {
     pub indexes: &'a Indexes,
     /// Bytes of memory that a new index or cursor may take.
     pub free_bytes: u64,
+    /// The id of the client.
+    pub client: u64,
     /// Identifies the transaction or script that runs the search; `None` if there is none. See
     /// [`Indexes::drop_cursors_of`].
     pub origin: Option<Origin>,

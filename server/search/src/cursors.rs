@@ -1,38 +1,19 @@
-//! The result rows of aggregations, which clients read in batches. The rows are only in this node's memory,
-//! so a cursor does not survive a failover.
+//! The results of aggregations that clients read in batches. The rows are only in this node's memory, so a
+//! cursor does not survive a failover.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
-use holdfast_protocol::resp::ReplyWriter;
 
-use crate::cell::{Cell, write_results};
+use crate::rows::Rows;
 use crate::schema::Schema;
 
 const CURSORS_MAX: usize = 4096;
-/// The memory limit in bytes for the rows of all cursors of a node together. The same limit applies to the
-/// rows of one aggregation.
-pub(crate) const ROW_BYTES_MAX: usize = 1 << 30;
+/// The number of cursors that one connection may have opened. Redis allows as many for one index.
+const CLIENT_CURSORS_MAX: usize = 128;
 pub(crate) const IDLE_MS_MAX: usize = 300_000;
-
-#[derive(Default)]
-pub(crate) struct Row {
-    /// The row's cells, indexed by column number.
-    pub cells: Vec<Cell>,
-    /// The names and values that `LOAD *` has found in a hash.
-    pub others: Vec<[Cell; 2]>,
-}
-
-/// The result of an aggregation.
-pub(crate) struct Rows {
-    pub columns: Vec<Vec<u8>>,
-    pub rows: std::vec::IntoIter<Row>,
-    /// How many rows there were before any limit was applied.
-    pub total: usize,
-    /// Whether missing values are written as nulls instead of being left out. This is the case after GROUPBY.
-    pub shows_missing: bool,
-}
 
 /// Identifies a search that a transaction or script has run, by the client and the time.
 #[derive(Clone, Copy)]
@@ -45,6 +26,8 @@ pub struct Origin {
 
 pub(crate) struct Cursor {
     pub schema: Arc<Schema>,
+    /// The id of the client that opened the cursor. Any client may read it, because of connection pools.
+    pub client: u64,
     /// See [`SearchContext::origin`](crate::SearchContext::origin).
     pub origin: Option<Origin>,
     pub rows: Rows,
@@ -59,59 +42,71 @@ pub(crate) struct Cursors {
     /// The open cursors by id, each with the time at which it is dropped.
     open: BTreeMap<i64, (u64, Cursor)>,
     pub bytes: usize,
-}
-
-impl Row {
-    pub fn memory_bytes(&self) -> usize {
-        let cells = self.cells.iter().chain(self.others.as_flattened());
-        size_of::<Self>() + cells.map(|cell| size_of::<Cell>() + cell.bytes()).sum::<usize>()
-    }
-}
-
-impl Rows {
-    /// Writes up to `most` rows to the reply, and removes them. Returns `true` if the page is full. As in
-    /// Redis's search module, a cursor ends only after a page that is not full.
-    pub fn write(&mut self, reply: &mut ReplyWriter<'_>, most: usize) -> bool {
-        let count = most.min(self.rows.len());
-        let written = write_results(reply, [self.total, count, count], |reply| {
-            for row in self.rows.by_ref().take(count) {
-                let is_shown = |(_, cell): &(_, &Cell)| self.shows_missing || !cell.is_missing();
-                let cells = self.columns.iter().zip(&row.cells).filter(is_shown);
-                if reply.is_resp3() {
-                    reply.map(2);
-                    reply.simple("extra_attributes");
-                }
-                reply.map(cells.clone().count() + row.others.len());
-                for (name, cell) in cells {
-                    reply.bulk(name);
-                    cell.write(reply);
-                }
-                row.others.as_flattened().iter().for_each(|cell| cell.write(reply));
-                if reply.is_resp3() {
-                    reply.simple("values");
-                    reply.array(0);
-                }
-            }
-            Ok::<_, std::convert::Infallible>(())
-        });
-        let Ok(()) = written;
-        count == most
-    }
+    /// The memory that running searches have reserved. See [`RowMemory`](crate::row_memory::RowMemory).
+    pub running_bytes: usize,
 }
 
 impl Cursors {
-    /// Keeps a new cursor, if there is room.
-    pub fn open(&mut self, number: i64, cursor: Cursor, now_ms: u64) -> CommandResult {
-        if self.open.len() >= CURSORS_MAX
-            || self.bytes + cursor.bytes > ROW_BYTES_MAX
-            || self.open.contains_key(&number)
-        {
+    /// Keeps a new cursor. All cursors together may take `room_bytes`. Returns the cursors that were removed
+    /// to make room, so that the caller can free them without holding the lock.
+    ///
+    /// # Errors
+    /// If there is no room. The caller then still owns the cursor, for the same reason.
+    pub fn open(
+        &mut self,
+        number: i64,
+        cursor: &mut Option<Cursor>,
+        room_bytes: usize,
+        now_ms: u64,
+    ) -> CommandResult<Vec<Cursor>> {
+        let new = cursor.as_ref().expect("the caller passes a cursor");
+        let is_own = |(end_ms, other): &&(u64, Cursor)| other.client == new.client && *end_ms > now_ms;
+        if self.open.values().filter(is_own).count() >= CLIENT_CURSORS_MAX {
             return Err(CommandError::err(format_args!(
-                "a node keeps at most {CURSORS_MAX} cursors, with {ROW_BYTES_MAX} bytes in total. Free a cursor with FT.CURSOR DEL"
+                "a connection may have at most {CLIENT_CURSORS_MAX} cursors. Free a cursor with FT.CURSOR DEL"
             )));
         }
-        self.put(number, cursor, now_ms);
-        Ok(())
+        let displaced = self.displaced_by(new, room_bytes).filter(|_| !self.open.contains_key(&number));
+        let displaced = displaced.ok_or_else(|| {
+            let text = format!(
+                "OOM a node keeps at most {CURSORS_MAX} cursors, with {room_bytes} bytes in total. Load \
+                 fewer fields, or free a cursor with FT.CURSOR DEL"
+            );
+            CommandError::Text(text.into())
+        })?;
+        let displaced = displaced.into_iter().filter_map(|number| self.take(number)).collect();
+        self.put(number, cursor.take().expect("it was there above"), now_ms);
+        Ok(displaced)
+    }
+
+    /// Chooses the cursors that must be removed to make room for `new`, or returns `None` if `new` is to be
+    /// refused. They are the least recently read cursors of the client that has the largest share of what
+    /// has run out. So a client that opens too many cursors harms only itself.
+    fn displaced_by(&self, new: &Cursor, room_bytes: usize) -> Option<Vec<i64>> {
+        let mut excess_bytes = (self.bytes + new.bytes).saturating_sub(room_bytes);
+        let lacks_memory = excess_bytes > 0;
+        if !lacks_memory && self.open.len() < CURSORS_MAX {
+            return Some(Vec::new());
+        }
+        let share_of = |cursor: &Cursor| if lacks_memory { cursor.bytes } else { 1 };
+        let mut shares = BTreeMap::from([(new.client, share_of(new))]);
+        for (_, cursor) in self.open.values() {
+            *shares.entry(cursor.client).or_default() += share_of(cursor);
+        }
+        let mut others = Vec::from_iter(self.open.iter().filter(|(_, (_, it))| it.client != new.client));
+        others.retain(|(_, (_, cursor))| shares[&cursor.client] >= shares[&new.client]);
+        others.sort_by_key(|(_, (end_ms, it))| {
+            (Reverse(shares[&it.client]), end_ms.saturating_sub(it.idle_ms))
+        });
+        let mut displaced = Vec::new();
+        for (number, (_, cursor)) in others {
+            displaced.push(*number);
+            excess_bytes = excess_bytes.saturating_sub(cursor.bytes);
+            if excess_bytes == 0 {
+                return Some(displaced);
+            }
+        }
+        None
     }
 
     pub fn put(&mut self, number: i64, cursor: Cursor, now_ms: u64) {
@@ -142,5 +137,45 @@ impl Cursors {
 
     pub fn count(&self, now_ms: u64) -> usize {
         self.open.values().filter(|(end_ms, _)| *end_ms > now_ms).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Opens the cursor `number`, at the time `number`. Returns the clients that have lost a cursor.
+    fn open(cursors: &mut Cursors, number: usize, client: usize, bytes: usize) -> Option<Vec<u64>> {
+        let schema = Arc::new(Schema::parse("index", &["SCHEMA", "t", "TAG"].map(str::as_bytes)).unwrap());
+        let rows = Rows { columns: Vec::new(), rows: Vec::new().into_iter(), total: 0, shows_missing: false };
+        let client = client as u64;
+        let cursor = Cursor { schema, client, origin: None, rows, count: 1, idle_ms: 100_000, bytes };
+        let displaced = cursors.open(number as i64, &mut Some(cursor), 10_000, number as u64).ok()?;
+        Some(displaced.iter().map(|cursor| cursor.client).collect())
+    }
+
+    #[test]
+    fn clients_with_many_cursors_leave_room_for_the_others() {
+        let mut cursors = Cursors::default();
+        assert_eq!(open(&mut cursors, 0, 1000, 1), Some(vec![]));
+        for number in 1..CURSORS_MAX {
+            assert_eq!(open(&mut cursors, number, (number - 1) / CLIENT_CURSORS_MAX, 1), Some(vec![]));
+            if number == CLIENT_CURSORS_MAX {
+                assert_eq!(open(&mut cursors, 5000, 0, 1), None);
+            }
+        }
+        assert_eq!(open(&mut cursors, 5000, 1001, 1), Some(vec![0]));
+        assert!(cursors.take(0).is_some(), "the oldest cursor stays, because its client has no other");
+    }
+
+    #[test]
+    fn a_client_with_large_cursors_leaves_room_for_the_others() {
+        let mut cursors = Cursors::default();
+        assert_eq!(open(&mut cursors, 0, 1, 1000), Some(vec![]));
+        (1..4).for_each(|number| assert_eq!(open(&mut cursors, number, 2, 3000), Some(vec![])));
+        assert_eq!(open(&mut cursors, 4, 2, 1), None);
+        assert_eq!(open(&mut cursors, 5, 3, 10_001), None);
+        assert_eq!(open(&mut cursors, 6, 3, 4000), Some(vec![2, 2]));
+        assert_eq!(cursors.bytes, 8000);
     }
 }

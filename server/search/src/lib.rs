@@ -31,7 +31,9 @@ mod query;
 mod index;
 /// Values in replies.
 mod cell;
-/// The rows of aggregations that clients read piece by piece.
+/// The rows of aggregations.
+mod rows;
+/// The results of aggregations that clients read piece by piece.
 mod cursors;
 /// All indexes of a node, and their stages.
 mod indexes;
@@ -39,6 +41,8 @@ mod indexes;
 mod publish;
 /// Fills indexes with the keys that already exist.
 mod build;
+/// Limits the memory in which searches collect their results.
+mod row_memory;
 /// The context of a search command.
 mod context;
 /// Keeps the best matches of a search for its next attempt.
@@ -49,7 +53,7 @@ mod moment;
 mod property;
 /// FT.SEARCH.
 mod search;
-/// FT.AGGREGATE and FT.CURSOR.
+/// FT.AGGREGATE, FT.HYBRID and FT.CURSOR.
 mod aggregate;
 /// Estimates the memory of an index before it is built.
 mod estimate;
@@ -59,7 +63,7 @@ mod administration;
 mod info;
 
 pub use administration::{aliasadd, aliasdel, aliasupdate, alter, create, dropindex};
-pub use aggregate::{aggregate, check_aggregation, cursor};
+pub use aggregate::{aggregate, check_aggregation, cursor, hybrid};
 pub use context::{SearchContext, SearchHandler};
 pub use cursors::Origin;
 pub use deadline::Deadline;

@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use holdfast_commands::context::{CommandResult, DataContext};
-use holdfast_commands::results::check_memory;
 use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
@@ -12,12 +11,12 @@ use holdfast_storage::types::ValueRef;
 
 use crate::cell::{Cell, write_results};
 use crate::context::{SearchContext, no_such_index};
-use crate::cursors::ROW_BYTES_MAX;
 use crate::document::Document;
 use crate::moment::{DOCUMENT_STEPS, KEY_STEPS, Moment, Stop, first_of};
 use crate::options::{SearchOptions, shown};
 use crate::property::{PROPERTIES_MAX, Property};
 use crate::query::{Query, Settings};
+use crate::row_memory::RowMemory;
 use crate::schema::Schema;
 
 /// The SORTBY option.
@@ -49,8 +48,9 @@ pub fn search(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         (false, None) => request.page.end,
         (false, Some(_)) => usize::MAX,
     };
+    let memory = RowMemory::new(context.indexes, context.free_bytes);
     context.at_one_moment(&schema, &request.query, wanted, |moment, DataContext { data, reply, .. }| {
-        let (total, page) = request.page(moment, data)?;
+        let (total, page) = request.page(moment, data, &memory)?;
         let elements = 1 + usize::from(request.has_scores) + usize::from(request.has_contents);
         write_results(reply, [total, page.len(), elements * page.len()], |reply| {
             page.iter().try_for_each(|document| request.write(moment, data, reply, document))
@@ -147,6 +147,7 @@ impl<'a> Request<'a> {
         &self,
         moment: &Moment<'m>,
         data: &LockedSlots<'_>,
+        memory: &RowMemory<'_>,
     ) -> Result<(usize, Vec<&'m Document>), Stop> {
         let (total, matches) = moment.matches();
         if self.page.is_empty() {
@@ -159,13 +160,13 @@ impl<'a> Request<'a> {
         };
         work.afford(total, if property.needs_key() { KEY_STEPS } else { DOCUMENT_STEPS })?;
         let mut sorted = Vec::new();
-        let mut bytes = 0;
-        let mut checked_bytes = 0;
+        // An earlier attempt of this search has dropped its sort keys.
+        memory.set(0)?;
         for document in matches {
             work.proceed(DOCUMENT_STEPS)?;
             let cell = property.read(moment, data, document)?;
-            bytes += cell.bytes() + 2 * size_of::<(Cell, usize)>();
-            check_growth(data, bytes, &mut checked_bytes)?;
+            memory.add(cell.bytes() + 2 * size_of::<(Cell, usize)>())?;
+            memory.check_machine(data)?;
             sorted.push((cell, document));
         }
         let mut first = first_of(sorted, self.page.end, |one, other| one.order(other, *is_descending));
@@ -240,20 +241,4 @@ impl<'a> Request<'a> {
         reply.end_map(start, pairs);
         Ok(())
     }
-}
-
-/// Checks that the values which a command has collected are allowed to take `bytes` bytes. `checked` is their
-/// size at the previous check.
-pub(crate) fn check_growth(data: &LockedSlots<'_>, bytes: usize, checked: &mut usize) -> CommandResult {
-    const STEP_BYTES: usize = 8 << 20;
-    if bytes > ROW_BYTES_MAX {
-        return Err(CommandError::err(format_args!(
-            "the search results take more than {ROW_BYTES_MAX} bytes: narrow the query, or load fewer fields"
-        )));
-    }
-    if bytes > *checked + STEP_BYTES {
-        *checked = bytes;
-        check_memory(data, bytes)?;
-    }
-    Ok(())
 }

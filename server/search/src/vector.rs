@@ -194,6 +194,15 @@ impl Space {
         };
         if distance.is_nan() { f64::INFINITY } else { distance }
     }
+
+    /// Converts a distance to a score that is higher for nearer vectors. It is between 0 and 1, except for
+    /// inner products of vectors that are longer than 1.
+    pub fn similarity(&self, distance: f64) -> f64 {
+        match self.metric.1 {
+            Metric::L2 => 1.0 / (1.0 + distance),
+            Metric::InnerProduct | Metric::Cosine => 1.0 - distance / 2.0,
+        }
+    }
 }
 
 impl Vector {

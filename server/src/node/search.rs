@@ -89,7 +89,7 @@ impl Node {
     ) -> CommandResult {
         let check_prefix = self.prefix_check(session, call.arguments, call.data.database())?;
         let origin = Origin { client: session.info.id, at_ns: platform::monotonic_ns() };
-        self.run_search(call, run, Some(origin), Limit::Usual, &Cell::default(), &check_prefix)
+        self.run_search(call, run, origin.client, Some(origin), Limit::Usual, &Cell::default(), &check_prefix)
     }
 
     /// Like [`Self::search`], for a request outside a transaction or script. A long search continues on
@@ -122,7 +122,8 @@ impl Node {
             Limit::Brief(BRIEF_STEPS)
         };
         let deadline = Cell::new(session.retry.search_deadline);
-        let done = self.run_search(call, run, None, limit, &deadline, &check_prefix);
+        let client = session.info.id;
+        let done = self.run_search(call, run, client, None, limit, &deadline, &check_prefix);
         drop(check_prefix);
         let deadline = deadline.get();
         if let Err(CommandError::RunAgain(RunAgain::IndexNotReady | RunAgain::SearchTooLong)) = done {
@@ -159,7 +160,8 @@ impl Node {
                 },
             };
             let own = node.clone();
-            let search = move || own.search_at_length(&arguments, protocol, run, deadline, &is_cancelled);
+            let search =
+                move || own.search_at_length(&arguments, protocol, run, client, deadline, &is_cancelled);
             if !sender.is_closed()
                 && let Ok(found) = platform::spawn_blocking(search).await
             {
@@ -175,6 +177,7 @@ impl Node {
         arguments: &[Vec<u8>],
         protocol: Protocol,
         run: SearchHandler,
+        client: u64,
         deadline: Option<Deadline>,
         is_cancelled: &AtomicBool,
     ) -> Found {
@@ -200,6 +203,7 @@ impl Node {
         let done = self.run_search(
             call,
             run,
+            client,
             None,
             Limit::Apart { has_left: is_cancelled, before_excluding: &before_excluding },
             &Cell::new(deadline),
@@ -232,6 +236,7 @@ impl Node {
         &self,
         call: &mut DataContext<'_, '_>,
         run: SearchHandler,
+        client: u64,
         origin: Option<Origin>,
         limit: Limit<'_>,
         deadline: &Cell<Option<Deadline>>,
@@ -250,7 +255,7 @@ impl Node {
         };
         let indexes = &*self.search.indexes;
         self.update_room_for_indexes();
-        run(&mut SearchContext { call, indexes, free_bytes, origin, limit, deadline, check_prefix })
+        run(&mut SearchContext { call, indexes, free_bytes, client, origin, limit, deadline, check_prefix })
     }
 
     /// Builds indexes for about `budget_us`, and frees idle cursors. Returns whether there is more to build.
@@ -342,6 +347,7 @@ mod tests {
             &words,
             super::Protocol::Resp2,
             holdfast_search::aggregate,
+            1,
             None,
             &is_cancelled,
         );
@@ -376,6 +382,7 @@ mod tests {
                 .run_search(
                     call,
                     holdfast_search::search,
+                    1,
                     origin,
                     super::Limit::Usual,
                     &Default::default(),

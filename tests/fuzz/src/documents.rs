@@ -24,7 +24,8 @@ pub fn json(input: &[u8]) {
     }
 }
 
-/// The arguments of FT.CREATE after the name, an empty line, and those of FT.AGGREGATE from the query on.
+/// The arguments of FT.CREATE after the name, an empty line, and those of FT.AGGREGATE or FT.HYBRID after the
+/// index.
 pub fn search(input: &[u8]) {
     let lines = lines(input);
     if let Some(empty) = lines.iter().position(|line| line.is_empty()) {
@@ -37,3 +38,6 @@ pub const JSON_SEED: &str =
 pub const SEARCH_SEED: &str = "SCHEMA\nt\nTAG\nINDEXMISSING\nn\nNUMERIC\nx\nTEXT\ng\nGEO\nv\nVECTOR\nFLAT\n6\nTYPE\nINT8\nDIM\n1\n\
     DISTANCE_METRIC\nIP\n\n(@t:{a*|\"b\"} -@n:[(1 $p]|~%w% \"a b\" ismissing(@t) @g:[1 2 3 km])=>[KNN 2 @v $p AS d]\nDIALECT\n2\nPARAMS\n2\np\n7\n\
     APPLY\n-(@n+1e2)^2%3\nAS\nm\nFILTER\n@m>=$p&&!(@t=='a')\nGROUPBY\n1\n@t\nREDUCE\nSUM\n1\n@d\nSORTBY\n2\n@t\nDESC\nWITHCURSOR";
+pub const HYBRID_SEED: &str = "SCHEMA\nx\nTEXT\nv\nVECTOR\nFLAT\n6\nTYPE\nINT8\nDIM\n1\nDISTANCE_METRIC\nL2\n\n\
+    SEARCH\na\nYIELD_SCORE_AS\ns\nVSIM\n@v\n$p\nKNN\n2\nK\n3\nFILTER\n1\nb\nCOMBINE\nRRF\n2\nWINDOW\n5\nAPPLY\n\
+    case(@s,split(upper(@x)),matched_terms())\nAS\nm\nGROUPBY\n1\n@m\nREDUCE\nFIRST_VALUE\n3\n@x\nBY\n@s\nPARAMS\n2\np\n7";

@@ -197,7 +197,7 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
             "bind 127.0.0.1 -::1\nrequirepass \"a \\\"b\\\" c\"\nclient-output-buffer-limit normal 0 0 0\ncluster-enabled yes\nsave \"\"\n",
         ]),
         "json" => texts(&[crate::documents::JSON_SEED]),
-        "search" => texts(&[crate::documents::SEARCH_SEED]),
+        "search" => texts(&[crate::documents::SEARCH_SEED, crate::documents::HYBRID_SEED]),
         "lua" => {
             let mut rng = fastrand::Rng::with_seed(1);
             (0..50).map(|_| (0..200).map(|_| rng.u8(..)).collect()).collect()

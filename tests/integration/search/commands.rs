@@ -141,13 +141,12 @@ fn a_limit_gives_an_error_and_never_a_short_result() {
         "
         FT.SEARCH shop * HIGHLIGHT => not supported
         FT.SEARCH shop leaf SCORER TFIDF WITHSCORES => only BM25STD
-        FT.AGGREGATE shop * APPLY upper(@name) AS name => Functions are not supported
         EVAL for·i=1,30000·do·redis.call('HSET','more:'..i,'name',i)·end·return·1 0 => 1",
     );
     let before: u64 = client.info("used_memory");
     check(&mut client, "FT.CREATE more SCHEMA name TEXT\nFT.INFO more => num_docs 30004");
-    let (long, sum) = (format!("'0.{}'", "1".repeat(1 << 20)), ["@a"; 100].join("+"));
-    let costly = client.call(&["FT.AGGREGATE", "more", "*", "APPLY", &long, "AS", "a", "FILTER", &sum]);
+    let long = format!("'0.{}'", "1".repeat(1 << 20));
+    let costly = client.call(&["FT.AGGREGATE", "more", "*", "FILTER", &format!("strlen({long})")]);
     assert!(costly.flat().contains("takes too long"), "{costly:?}");
     let copying = client.call(&["FT.AGGREGATE", "more", "*", "FILTER", "$p", "PARAMS", "2", "p", &long]);
     assert!(copying.flat().contains("at most"), "{copying:?}");
@@ -262,7 +261,7 @@ fn older_forms_and_corners_of_queries_are_answered_as_by_the_search_module() {
         [(); 2].map(|()| client.call_line("FT.AGGREGATE i * WITHCURSOR COUNT 3").array()[1].integer());
     assert_ne!(dropped, 0, "a full page does not end a cursor");
     let dialogue = "FT.DROPINDEX i\nFT.CREATE j SCHEMA t TAG\nFT.INFO j => global_total 0";
-    check(&mut client, &format!("FT.CURSOR READ i {ended} => = 3 0\n{dialogue}"));
+    check(&mut client, &format!("FT.CURSOR READ i {ended} => = 0 0\n{dialogue}"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! JSON documents and search, on running nodes.
 
 mod agent;
+mod aggregations;
 mod commands;
 mod libraries;
 mod maintenance;

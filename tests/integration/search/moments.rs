@@ -147,3 +147,28 @@ fn the_first_search_after_a_failover_has_every_acknowledged_write_and_keeps_what
         });
     }
 }
+
+#[test]
+fn both_parts_of_a_hybrid_search_show_the_same_moment() {
+    const SEARCH: &str = "FT.HYBRID i SEARCH tea VSIM @v A FILTER cup LOAD 1 @__key LIMIT 0 0";
+    let node = Node::temporary(SUITE.binary, &WORKERS);
+    let mut reader = node.client();
+    check(&mut reader, "FT.CREATE i SCHEMA x TEXT v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2");
+    // At each moment, exactly one of the two searches finds the key.
+    check(&mut reader, "HSET key x tea v A => 2");
+    let is_over = AtomicBool::new(false);
+    let broken = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut writer = node.client();
+            let changes = ["cup", "tea"].map(|word| encode(&["HSET", "key", "x", word])).concat().repeat(50);
+            while !is_over.load(Relaxed) {
+                writer.send_raw(&changes).unwrap();
+                (0..100).for_each(|_| drop(writer.read().unwrap()));
+            }
+        });
+        let broken = (0..2000).map(|_| reader.say(SEARCH)).find(|it| !it.starts_with("total_results 1 "));
+        is_over.store(true, Relaxed);
+        broken
+    });
+    assert_eq!(broken, None);
+}

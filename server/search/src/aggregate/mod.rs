@@ -1,30 +1,40 @@
 //! FT.AGGREGATE turns the documents that match at one point in time into rows, and processes those rows.
-//! FT.CURSOR reads the rows in batches.
+//! FT.HYBRID does the same with the matches of two searches. FT.CURSOR reads the rows in batches.
 
+/// The time and the memory that an aggregation may use.
+mod budget;
+/// The functions for dates and times.
+mod dates;
+/// The functions in expressions.
+mod functions;
 /// The expressions of APPLY and FILTER.
 mod expression;
+/// The reducers of GROUPBY.
+mod reducers;
 /// The steps of an aggregation, which process the rows.
 mod steps;
 /// Reads the arguments.
 mod plan;
+/// Runs a plan.
+mod run;
+/// FT.HYBRID.
+mod hybrid;
 
 use std::sync::Arc;
 
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::command_table::arguments::{OptionReader, integer};
 use holdfast_protocol::command_table::errors::CommandError;
-use holdfast_storage::slots::LockedSlots;
-use holdfast_storage::types::ValueRef;
+use holdfast_storage::types::deferred_free::free_later;
 
-use crate::cell::Cell;
 use crate::context::{SearchContext, no_such_index};
-use crate::cursors::{Cursor, Row, Rows};
-use crate::document::Document;
-use crate::moment::{KEY_STEPS, Moment, Stop};
+use crate::cursors::Cursor;
 use crate::options::{SearchOptions, refused_in_known_words, unsupported};
+use crate::row_memory::{RowMemory, share_of_maxmemory};
 use crate::schema::Schema;
-use crate::search::check_growth;
-use plan::{Plan, WithCursor};
+pub use hybrid::hybrid;
+use plan::{Plan, Scores, WithCursor};
+use run::{load, run_steps};
 use steps::Step;
 
 /// A cursor with at most this many bytes of rows is kept even if `maxmemory` is used up.
@@ -39,26 +49,22 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         Some(Step::Limit(skipped, kept)) => skipped.saturating_add(*kept),
         _ => usize::MAX,
     };
-    let (mut total, mut rows) = context
-        .at_one_moment(&schema, &plan.query, wanted, |moment, call| load(&plan, wanted, moment, call.data))?;
-    let work = context.budget(rows.iter().map(Row::memory_bytes).sum());
-    for step in &plan.steps {
-        rows = step.run(rows, plan.width, &work)?;
-        work.check()?;
-        if matches!(step, Step::Filter(_) | Step::Group(..)) {
-            total = rows.len();
-        }
-    }
-    let bytes = rows.iter().map(Row::memory_bytes).sum();
-    let mut rows =
-        Rows { columns: plan.columns, rows: rows.into_iter(), total, shows_missing: plan.is_grouped };
+    let memory = RowMemory::new(context.indexes, context.free_bytes);
+    let (total, rows) = context.at_one_moment(&schema, &plan.query, wanted, |moment, call| {
+        let (total, matches) = moment.matches();
+        let found = matches.take(wanted).map(|document| (document, Scores::default()));
+        Ok((total, load(&plan, moment, call.data, &memory, total.min(wanted), found)?))
+    })?;
+    let with_cursor = plan.cursor;
+    let mut rows = run_steps(context, plan, rows, total, &memory)?;
     let reply = &mut context.call.reply;
-    let Some(WithCursor { count, idle_ms }) = plan.cursor else {
-        rows.write(reply, usize::MAX);
+    let Some(WithCursor { count, idle_ms }) = with_cursor else {
+        rows.write(reply, rows.rows.len());
         return Ok(());
     };
     reply.array(2);
-    if !rows.write(reply, count) {
+    let bytes = rows.memory_bytes();
+    if !rows.write_page(reply, count) {
         reply.integer(0);
         return Ok(());
     }
@@ -71,71 +77,35 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     // master does not mistake an old cursor for one of its own.
     let number = context.call.rng.i64(1..1 << 53);
     let now_ms = context.call.data.now_ms();
-    let cursor = Cursor {
-        schema: schema.clone(),
-        origin: context.origin,
-        rows,
-        count,
-        idle_ms: idle_ms as u64,
-        bytes,
-    };
-    context.indexes.with_cursors(|cursors| cursors.open(number, cursor, now_ms))?;
+    let (client, origin) = (context.client, context.origin);
+    let mut cursor = Some(Cursor { schema, client, origin, rows, count, idle_ms: idle_ms as u64, bytes });
+    // Cursors may take only a part of the memory, so that they cannot make the writes of other clients fail.
+    let room_bytes = share_of_maxmemory(4);
+    let displaced =
+        context.indexes.with_cursors(|cursors| cursors.open(number, &mut cursor, room_bytes, now_ms));
+    displaced?.into_iter().for_each(free);
     reply.integer(number);
     Ok(())
 }
 
-/// Parses the arguments of an FT.CREATE after the name, and those of an FT.AGGREGATE from the query on. This
-/// lets a fuzzer reach all parsers without any stored data.
+/// Frees a cursor. A large one is freed on another thread.
+fn free(cursor: Cursor) {
+    let bytes = cursor.bytes;
+    free_later(cursor, bytes);
+}
+
+/// Parses the arguments of an FT.CREATE after the name, and those of an FT.AGGREGATE or FT.HYBRID after the
+/// index. This lets a fuzzer reach all parsers without any stored data.
 ///
 /// # Errors
 /// The error that a node would reply with.
 pub fn check_aggregation(definition: &[&[u8]], arguments: &[&[u8]]) -> CommandResult {
     let mut options = OptionReader::new(arguments);
-    Plan::parse(options.value_of("FT.AGGREGATE")?, options, &Schema::parse("", definition)?).map(drop)
-}
-
-/// Returns the number of matches, and the rows for the first `wanted` matches.
-fn load(
-    plan: &Plan<'_>,
-    wanted: usize,
-    moment: &Moment<'_>,
-    data: &LockedSlots<'_>,
-) -> Result<(usize, Vec<Row>), Stop> {
-    let needs_key = plan.loads_all || plan.loads.iter().any(|(_, property)| property.needs_key());
-    let (total, matches) = moment.matches();
-    let mut rows = Vec::new();
-    moment.evaluator.work.afford(total.min(wanted), KEY_STEPS)?;
-    let mut bytes = 0;
-    let mut checked_bytes = 0;
-    let mut grow = |more: usize| {
-        bytes += more;
-        check_growth(data, bytes, &mut checked_bytes)
-    };
-    let mut row_of = |document: &Document, stored: Option<ValueRef<'_>>| {
-        let mut row = Row { cells: vec![Cell::Missing; plan.width], others: Vec::new() };
-        grow(row.memory_bytes())?;
-        for (column, property) in &plan.loads {
-            row.cells[*column] = property.cell(moment, document, stored)?;
-            grow(row.cells[*column].bytes())?;
-        }
-        if let Some(ValueRef::Hash(hash)) = stored.filter(|_| plan.loads_all && !plan.is_grouped) {
-            let fields = hash.at(moment.evaluator.now_ms).into_iter().flat_map(|hash| hash.iter());
-            for (name, value) in fields.filter(|(name, _)| plan.columns.iter().all(|own| own != name)) {
-                grow(name.len() + value.len() + 4 * size_of::<Cell>())?;
-                row.others.push([name, value].map(Cell::text));
-            }
-        }
-        CommandResult::Ok(row)
-    };
-    for document in matches.take(wanted) {
-        rows.push(if needs_key {
-            moment.read(data, document, |value| row_of(document, Some(value)))??
-        } else {
-            moment.evaluator.work.proceed(KEY_STEPS)?;
-            row_of(document, None)?
-        });
+    let schema = Schema::parse("", definition)?;
+    if arguments.first() == Some(&&b"SEARCH"[..]) {
+        return hybrid::check(options, &schema);
     }
-    Ok((total, rows))
+    Plan::parse(options.value_of("FT.AGGREGATE")?, options, &schema).map(drop)
 }
 
 /// FT.CURSOR READ index cursor [COUNT count], and FT.CURSOR DEL index cursor
@@ -172,14 +142,21 @@ pub fn cursor(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let reply = &mut context.call.reply;
     if !reads {
         reply.ok();
+        free(cursor);
         return Ok(());
+    }
+    // As in Redis's search module, the empty page at the end of a cursor reports no results.
+    if cursor.rows.rows.len() == 0 {
+        cursor.rows.total = 0;
     }
     cursor.count = count.filter(|count| *count > 0).unwrap_or(cursor.count);
     reply.array(2);
-    let has_more = cursor.rows.write(reply, cursor.count);
+    let has_more = cursor.rows.write_page(reply, cursor.count);
     reply.integer(if has_more { number } else { 0 });
     if has_more {
         context.indexes.with_cursors(|cursors| cursors.put(number, cursor, now_ms));
+    } else {
+        free(cursor);
     }
     Ok(())
 }

@@ -1,19 +1,22 @@
-//! Reads the arguments of FT.AGGREGATE: which fields are loaded from each match, and the steps that follow.
+//! Reads the arguments of an aggregation: which fields are loaded from each match, and the steps that follow.
 
 use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 
-use super::expression::Expression;
-use super::steps::{Reducer, Step};
+use super::expression::{Expression, Input};
+use super::reducers::Reducer;
+use super::steps::Step;
+use crate::cell::Digits;
 use crate::cursors::IDLE_MS_MAX;
-use crate::options::{SearchOptions, shown, unsupported};
+use crate::options::{SearchOptions, shown};
 use crate::property::{PROPERTIES_MAX, Property};
 use crate::query::{Query, Settings};
+use crate::rows::{Column, SortColumn};
 use crate::schema::{Flag, Kind, Schema};
 
 const STEPS_MAX: usize = 64;
-/// A sort without MAX, LIMIT or a cursor keeps this many rows, as in the search module.
-const SORTED_ROWS: usize = 10;
+/// A sort without MAX, LIMIT or a cursor keeps this many rows, as in the search module. So does FT.HYBRID.
+const DEFAULT_ROWS: usize = 10;
 
 /// A step as the client gave it. It can be interpreted only after the query and its parameters are known, and
 /// the parameters may come later in the request.
@@ -28,16 +31,51 @@ enum Given<'a> {
     Limit(usize, usize),
 }
 
+/// Where the first value of a column comes from.
+pub(super) enum Source {
+    Property(Property),
+    /// The terms of the query that the document contains.
+    MatchedTerms,
+    /// One of the [`Scores`] of FT.HYBRID.
+    Score(fn(&Scores) -> Option<f64>),
+}
+
+/// The scores of a document in FT.HYBRID. A search that has not found the document gives it no score.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Scores {
+    pub text: Option<f64>,
+    pub vector: Option<f64>,
+    pub combined: f64,
+}
+
+impl Source {
+    pub fn digits(&self) -> Digits {
+        match self {
+            Self::Property(Property::Score) | Self::Score(_) => Digits::Rounded,
+            Self::Property(_) | Self::MatchedTerms => Digits::All,
+        }
+    }
+}
+
+/// The steps of a command, in the client's order.
+#[derive(Default)]
+pub(super) struct GivenSteps<'a> {
+    steps: Vec<Given<'a>>,
+    loads_all: bool,
+}
+
 pub(super) struct Plan<'a> {
     schema: &'a Schema,
     pub query: Query,
-    /// The properties that are loaded from each match, each with the number of the column that receives it.
-    pub loads: Vec<(usize, Property)>,
+    /// In FT.HYBRID, the score that the name `__score` stands for.
+    pub score: Option<fn(&Scores) -> Option<f64>>,
+    /// The values that are loaded from each match, each with the number of the column that receives it.
+    pub loads: Vec<(usize, Source)>,
     /// `LOAD *`: all fields of a hash are loaded in addition to `loads`.
     pub loads_all: bool,
     pub steps: Vec<Step>,
-    /// The names of the columns after the last step.
-    pub columns: Vec<Vec<u8>>,
+    /// The columns after the last step.
+    pub columns: Vec<Column>,
     /// The highest number of columns at any step.
     pub width: usize,
     pub is_grouped: bool,
@@ -57,7 +95,7 @@ fn twice(name: &[u8]) -> CommandError {
     CommandError::err(format_args!("Property `{}` specified more than once", shown(name)))
 }
 
-fn without_at(name: &[u8]) -> &[u8] {
+pub(super) fn without_at(name: &[u8]) -> &[u8] {
     name.strip_prefix(b"@").unwrap_or(name)
 }
 
@@ -77,89 +115,130 @@ fn merge_sorts_and_limits(given: &mut [Given<'_>]) {
     }
 }
 
+impl<'a> GivenSteps<'a> {
+    /// Reads the step that begins with `word`. Returns `false` if no step begins with that word.
+    pub fn read(&mut self, word: &[u8], options: &mut OptionReader<'a>) -> CommandResult<bool> {
+        let step = match &word.to_ascii_uppercase()[..] {
+            b"LOAD" if options.takes("*") => {
+                self.loads_all = true;
+                return Ok(true);
+            }
+            b"LOAD" => Given::Load(options.list("LOAD")?),
+            b"APPLY" => {
+                let expression = options.value_of("APPLY")?;
+                Given::Apply(expression, options.alias()?.map_or(expression, str::as_bytes))
+            }
+            b"FILTER" => Given::Filter(options.value_of("FILTER")?),
+            b"GROUPBY" => {
+                let fields = options.list("GROUPBY")?;
+                let mut reducers = Vec::new();
+                while options.takes("REDUCE") {
+                    reducers.push((options.value_of("REDUCE")?, options.list("REDUCE")?, options.alias()?));
+                }
+                Given::Group(fields, reducers)
+            }
+            b"SORTBY" => {
+                let fields = options.list("SORTBY")?;
+                Given::Sort(fields, options.takes("MAX").then(|| options.count("MAX")).transpose()?)
+            }
+            b"LIMIT" => Given::Limit(options.count("LIMIT")?, options.count("LIMIT")?),
+            _ => return Ok(false),
+        };
+        if self.steps.len() == STEPS_MAX {
+            return Err(CommandError::err(format_args!("an aggregation may have at most {STEPS_MAX} steps")));
+        }
+        self.steps.push(step);
+        Ok(true)
+    }
+
+    pub fn loads(&self) -> bool {
+        self.loads_all || self.steps.iter().any(|step| matches!(step, Given::Load(_)))
+    }
+
+    pub fn sorts(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Given::Sort(..)))
+    }
+
+    /// Applies the rules of FT.HYBRID for LIMIT: there is a default, and an empty page has no offset.
+    pub fn limit_by_default(&mut self) -> CommandResult {
+        if self.steps.iter().any(|step| matches!(step, Given::Limit(1.., 0))) {
+            return Err(CommandError::err("the offset of LIMIT must be 0 if its count is 0"));
+        }
+        if !self.steps.iter().any(|step| matches!(step, Given::Limit(..) | Given::Sort(_, Some(1..)))) {
+            self.steps.push(Given::Limit(0, DEFAULT_ROWS));
+        }
+        Ok(())
+    }
+}
+
 impl<'a> Plan<'a> {
+    /// A plan without columns and steps.
+    pub fn new(schema: &'a Schema, query: Query) -> Self {
+        let (score, loads, loads_all, steps, columns, width, is_grouped, cursor) = Default::default();
+        Self { schema, query, score, loads, loads_all, steps, columns, width, is_grouped, cursor }
+    }
+
+    /// Reads the query and the further arguments of FT.AGGREGATE.
     pub fn parse(text: &'a [u8], mut options: OptionReader<'a>, schema: &'a Schema) -> CommandResult<Self> {
         let mut settings = Settings::default();
-        let mut given = Vec::new();
+        let mut given = GivenSteps::default();
         let mut cursor = None;
-        let mut loads_all = false;
         let mut has_scores = false;
         while let Some(word) = options.next_word() {
             match (&word.to_ascii_uppercase()[..], &mut cursor) {
-                (b"LOAD", _) if options.takes("*") => loads_all = true,
-                (b"LOAD", _) => given.push(Given::Load(options.list("LOAD")?)),
                 (b"ADDSCORES", _) => has_scores = true,
-                (b"APPLY", _) => {
-                    let expression = options.value_of("APPLY")?;
-                    given.push(Given::Apply(expression, options.alias()?.map_or(expression, str::as_bytes)));
-                }
-                (b"FILTER", _) => given.push(Given::Filter(options.value_of("FILTER")?)),
-                (b"GROUPBY", _) => {
-                    let fields = options.list("GROUPBY")?;
-                    let mut reducers = Vec::new();
-                    while options.takes("REDUCE") {
-                        reducers.push((
-                            options.value_of("REDUCE")?,
-                            options.list("REDUCE")?,
-                            options.alias()?,
-                        ));
-                    }
-                    given.push(Given::Group(fields, reducers));
-                }
-                (b"SORTBY", _) => {
-                    let fields = options.list("SORTBY")?;
-                    given.push(Given::Sort(
-                        fields,
-                        options.takes("MAX").then(|| options.count("MAX")).transpose()?,
-                    ));
-                }
-                (b"LIMIT", _) => given.push(Given::Limit(options.count("LIMIT")?, options.count("LIMIT")?)),
                 (b"WITHCOUNT" | b"WITHOUTCOUNT", _) => {}
                 (b"WITHCURSOR", _) => cursor = Some(WithCursor { count: 1000, idle_ms: IDLE_MS_MAX }),
                 (b"COUNT", Some(WithCursor { count, .. })) => *count = options.count("COUNT")?.max(1),
                 (b"MAXIDLE", Some(WithCursor { idle_ms, .. })) => {
                     *idle_ms = options.count("MAXIDLE")?.clamp(1, IDLE_MS_MAX)
                 }
+                _ if given.read(word, &mut options)? => {}
                 _ => settings.read(word, &mut options, "FT.AGGREGATE")?,
             }
         }
-        if given.len() > STEPS_MAX {
-            return Err(CommandError::err(format_args!("an aggregation may have at most {STEPS_MAX} steps")));
-        }
-        let query = settings.parse(text, schema)?;
-        let (loads, steps, columns) = Default::default();
-        let mut plan =
-            Self { schema, query, loads, loads_all, steps, columns, width: 0, is_grouped: false, cursor };
+        let mut plan = Self { cursor, ..Self::new(schema, settings.parse(text, schema)?) };
         if has_scores {
             settings.check_scorer()?;
-            plan.load(b"__score", Property::Score)?;
+            plan.load(b"__score", Source::Property(Property::Score))?;
         }
         for (name, probe) in plan.query.distances.clone() {
-            plan.load(&name, Property::Distance(probe))?;
+            plan.load(&name, Source::Property(Property::Distance(probe)))?;
         }
-        if loads_all && schema.is_of_json {
-            plan.load(b"$", Property::Whole)?;
+        plan.add_all(given, &settings).map(|()| plan)
+    }
+
+    pub fn add_all(&mut self, given: GivenSteps<'_>, settings: &Settings<'_>) -> CommandResult {
+        let GivenSteps { mut steps, loads_all } = given;
+        self.loads_all = loads_all;
+        if loads_all && self.schema.is_of_json {
+            self.load(b"$", Source::Property(Property::Whole))?;
         }
-        merge_sorts_and_limits(&mut given);
-        let last_limit = given.iter().rposition(|step| matches!(step, Given::Limit(..)));
-        for (number, step) in given.into_iter().enumerate() {
-            let is_limited = plan.cursor.is_some() || last_limit > Some(number);
-            plan.add(step, &settings, is_limited)?;
+        merge_sorts_and_limits(&mut steps);
+        let last_limit = steps.iter().rposition(|step| matches!(step, Given::Limit(..)));
+        for (number, step) in steps.into_iter().enumerate() {
+            let is_limited = self.cursor.is_some() || last_limit > Some(number);
+            self.add(step, settings, is_limited)?;
         }
-        Ok(plan)
+        Ok(())
+    }
+
+    fn position(&self, name: &[u8]) -> Option<usize> {
+        self.columns.iter().position(|column| column.is_named(name))
     }
 
     /// The number of the column with this name, which is added if it is new.
-    fn column(&mut self, name: &[u8]) -> CommandResult<usize> {
-        let known = self.columns.iter().position(|own| own == name);
-        known.map_or_else(|| self.new_column(name), Ok)
+    fn column(&mut self, name: &[u8], digits: Digits) -> CommandResult<usize> {
+        let Some(known) = self.position(name) else { return self.new_column(Some(name), digits) };
+        self.columns[known].digits = digits;
+        Ok(known)
     }
 
-    fn new_column(&mut self, name: &[u8]) -> CommandResult<usize> {
-        if self.columns.iter().any(|own| own == name) {
+    fn new_column(&mut self, name: Option<&[u8]>, digits: Digits) -> CommandResult<usize> {
+        if let Some(name) = name.filter(|name| self.position(name).is_some()) {
             return Err(twice(name));
         }
-        self.columns.push(name.to_vec());
+        self.columns.push(Column { name: name.map(Vec::from), digits });
         self.width = self.width.max(self.columns.len());
         if self.width > PROPERTIES_MAX {
             Err(CommandError::err(format_args!("a row may have at most {PROPERTIES_MAX} fields")))
@@ -168,11 +247,24 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn load(&mut self, name: &[u8], property: Property) -> CommandResult<usize> {
-        let column = self.column(name)?;
+    pub fn load(&mut self, name: &[u8], source: Source) -> CommandResult<usize> {
+        let column = self.column(name, source.digits())?;
         self.loads.retain(|(own, _)| *own != column);
-        self.loads.push((column, property));
+        self.loads.push((column, source));
         Ok(column)
+    }
+
+    /// As [`Self::load`], but fails if the name is taken.
+    pub fn load_new(&mut self, name: &[u8], source: Source) -> CommandResult<usize> {
+        if self.position(name).is_some() { Err(twice(name)) } else { self.load(name, source) }
+    }
+
+    /// Where the value with this name comes from. `is_loaded` says that LOAD has named it.
+    fn source(&self, name: &[u8], is_loaded: bool) -> CommandResult<Source> {
+        match self.score {
+            Some(score) if name == b"__score" => Ok(Source::Score(score)),
+            _ => self.property(name, is_loaded).map(Source::Property),
+        }
     }
 
     /// Determines how a field's value is read. The value is used as the key stores it, except that the
@@ -199,14 +291,29 @@ impl<'a> Plan<'a> {
     /// Returns the number of the column that a step reads. If `name` is a field of the index, the client need
     /// not have named it in LOAD.
     fn input(&mut self, name: &[u8]) -> CommandResult<usize> {
-        let is_loadable = self.loads_all || name == b"__key" || self.schema.field(name).is_some();
-        match self.columns.iter().position(|own| own == name) {
+        let is_reserved = name == b"__key" || name == b"__score" && self.score.is_some();
+        let is_loadable = self.loads_all || is_reserved || self.schema.field(name).is_some();
+        match self.position(name) {
             Some(column) => Ok(column),
-            None if is_loadable && !self.is_grouped => self.load(name, self.property(name, self.loads_all)?),
+            None if is_loadable && !self.is_grouped => self.load(name, self.source(name, self.loads_all)?),
             None => {
                 Err(CommandError::err(format_args!("Property `{}` not loaded nor in pipeline", shown(name))))
             }
         }
+    }
+
+    fn expression(&mut self, text: &[u8], settings: &Settings<'_>) -> CommandResult<Expression> {
+        Expression::parse(text, settings, &mut |input| match input {
+            Input::Field(name) => self.input(name),
+            Input::MatchedTerms if self.is_grouped => {
+                Err(CommandError::err("matched_terms() must come before GROUPBY"))
+            }
+            Input::MatchedTerms => {
+                let column = self.new_column(None, Digits::All)?;
+                self.loads.push((column, Source::MatchedTerms));
+                Ok(column)
+            }
+        })
     }
 
     /// Adds a step to the plan. `is_limited` says that a LIMIT follows, or that the client asked for a
@@ -219,8 +326,8 @@ impl<'a> Plan<'a> {
             Given::Load(mut list) => {
                 while let Some(name) = list.next_word().map(without_at) {
                     let shown = list.alias()?.map_or(name, str::as_bytes);
-                    match self.columns.iter().position(|own| own == shown) {
-                        None => _ = self.load(shown, self.property(name, true)?)?,
+                    match self.position(shown) {
+                        None => _ = self.load(shown, self.source(name, true)?)?,
                         Some(column) if shown == name && self.loads.iter().any(|(own, _)| *own == column) => {
                         }
                         Some(_) => return Err(twice(shown)),
@@ -228,63 +335,50 @@ impl<'a> Plan<'a> {
                 }
                 return Ok(());
             }
-            Given::Apply(text, name) => Step::Apply(
-                Expression::parse(text, settings, &mut |field| self.input(field))?,
-                self.column(name)?,
-            ),
-            Given::Filter(text) => {
-                Step::Filter(Expression::parse(text, settings, &mut |field| self.input(field))?)
+            Given::Apply(text, name) => {
+                Step::Apply(self.expression(text, settings)?, self.column(name, Digits::Rounded)?)
             }
+            Given::Filter(text) => Step::Filter(self.expression(text, settings)?),
             Given::Limit(skipped, kept) => Step::Limit(skipped, kept),
             Given::Sort(mut list, most) => {
-                let mut columns = Vec::new();
+                let mut columns = Vec::<SortColumn>::new();
                 while let Some(name) = list.next_word() {
-                    let column = self.input(without_at(name))?;
-                    let is_descending = !list.takes("ASC") && list.takes("DESC");
-                    if columns.iter().all(|(earlier, _)| *earlier != column) {
-                        columns.push((column, is_descending));
+                    let by = SortColumn::read(self.input(without_at(name))?, &mut list);
+                    if columns.iter().all(|earlier| earlier.column != by.column) {
+                        columns.push(by);
                     }
                 }
                 self.steps.push(Step::Sort(columns));
-                let Some(most) = most.filter(|most| *most > 0).or((!is_limited).then_some(SORTED_ROWS))
+                let Some(most) = most.filter(|most| *most > 0).or((!is_limited).then_some(DEFAULT_ROWS))
                 else {
                     return Ok(());
                 };
                 Step::Limit(0, most)
             }
             Given::Group(fields, given) => {
-                let mut names = Vec::from_iter(fields.rest().iter().map(|name| without_at(name).to_vec()));
-                let columns = names.iter().map(|name| self.input(name)).collect::<Result<_, _>>()?;
+                let mut results = Vec::new();
+                let mut columns = Vec::new();
+                for name in fields.rest().iter().map(|name| without_at(name)) {
+                    let column = self.input(name)?;
+                    columns.push(column);
+                    results.push((name.to_vec(), self.columns[column].digits));
+                }
                 let mut reducers = Vec::new();
                 for (function, arguments, name) in given {
-                    let arguments = arguments.rest();
-                    let field = arguments.first().map(|name| without_at(name));
-                    let mut column = || self.input(field.unwrap_or_default());
-                    reducers.push(match (&function.to_ascii_uppercase()[..], arguments.len()) {
-                        (b"COUNT", 0) => Reducer::Count,
-                        (b"COUNT_DISTINCT", 1) => Reducer::Distinct(column()?),
-                        (b"SUM", 1) => Reducer::Sum(column()?),
-                        (b"AVG", 1) => Reducer::Average(column()?),
-                        (b"MIN", 1) => Reducer::Least(column()?),
-                        (b"MAX", 1) => Reducer::Greatest(column()?),
-                        _ => {
-                            return Err(unsupported(
-                                function,
-                                "as a reducer with these arguments. REDUCE supports COUNT with no argument, \
-                                 and COUNT_DISTINCT, SUM, AVG, MIN and MAX with one field",
-                            ));
-                        }
-                    });
-                    let generated = || {
-                        [b"__generated_alias", function, field.unwrap_or_default()]
-                            .concat()
-                            .to_ascii_lowercase()
-                    };
-                    names.push(name.map_or_else(generated, Vec::from));
+                    let words = Vec::from_iter(arguments.rest().iter().map(|word| without_at(word)));
+                    let generated =
+                        || [b"__generated_alias", function, &words.join(&b',')].concat().to_ascii_lowercase();
+                    let reducer =
+                        Reducer::parse(function, arguments, &mut |name| self.input(without_at(name)))?;
+                    let digits = reducer.digits(|column| self.columns[column].digits);
+                    results.push((name.map_or_else(generated, Vec::from), digits));
+                    reducers.push(reducer);
                 }
                 self.columns = Vec::new();
                 self.is_grouped = true;
-                names.iter().try_for_each(|name| self.new_column(name).map(drop))?;
+                for (name, digits) in results {
+                    self.new_column(Some(&name), digits)?;
+                }
                 Step::Group(columns, reducers)
             }
         };

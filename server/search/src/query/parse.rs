@@ -44,6 +44,11 @@ pub(crate) struct Settings<'a> {
 }
 
 impl<'a> Settings<'a> {
+    /// The settings of a command that has no option DIALECT.
+    pub fn in_dialect_2() -> Self {
+        Self { is_dialect_2: true, ..Self::default() }
+    }
+
     /// Reads the option `word` and its arguments.
     pub fn read(&mut self, word: &[u8], options: &mut OptionReader<'a>, command: &str) -> CommandResult {
         match &word.to_ascii_uppercase()[..] {
