@@ -385,7 +385,8 @@ impl Reader<'_> {
                     if string.is_empty() && field.has(Flag::IndexEmpty) {
                         text.add_empty()
                     } else {
-                        self.words += text.add(string, &self.schema.stopwords, !field.has(Flag::NoStem))
+                        let language = (!field.has(Flag::NoStem)).then_some(self.schema.language);
+                        self.words += text.add(string, &self.schema.stopwords, language)
                     }
                 }
                 Value::Text(Arc::new(text.finish()))

@@ -6,6 +6,7 @@ use holdfast_protocol::resp::ReplyWriter;
 use crate::context::SearchContext;
 use crate::definitions::Part;
 use crate::indexes::Entry;
+use crate::language::Language;
 use crate::options::refused_in_known_words;
 use crate::schema::{Field, Kind, Schema};
 
@@ -107,11 +108,14 @@ fn describe(schema: &Schema, entry: &Entry, cursors: usize, now_ms: u64) -> Item
     let (failed_key, failure) =
         entry.last_failure.clone().unwrap_or_else(|| ("N/A".to_owned(), "N/A".to_owned()));
     let failures = || Item::Count(entry.failures as usize);
-    let definition = vec![
+    let mut definition = vec![
         ("key_type", text(if schema.is_of_json { "JSON" } else { "HASH" })),
         ("prefixes", texts(&schema.prefixes)),
         ("default_score", Item::Number(schema.score)),
     ];
+    if schema.language != Language::ENGLISH {
+        definition.insert(2, ("default_language", text(schema.language.name)));
+    }
     let errors = [
         ("indexing failures", failures()),
         ("last indexing error", text(&failure)),

@@ -9,6 +9,8 @@
 mod options;
 /// The time by which a command with TIMEOUT must have ended.
 mod deadline;
+/// The languages of texts, and their stemmers.
+mod language;
 /// Divides a text into words and stems.
 mod words;
 /// Compressed vectors, with which a search rules out most candidates without reading the full vectors.

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use holdfast_protocol::command_table::arguments::{OptionReader, is};
+use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::Arguments;
 use holdfast_storage::number::{parse_f64, parse_i64};
@@ -57,14 +57,6 @@ pub(crate) trait SearchOptions<'a> {
     fn list(&mut self, option: &str) -> CommandResult<OptionReader<'a>> {
         let count = self.count(option)?;
         self.several(option, count).map(OptionReader::new)
-    }
-
-    /// Reads the argument of LANGUAGE, and checks that it is `english`.
-    fn english(&mut self) -> CommandResult {
-        match self.value_of("LANGUAGE")? {
-            language if is(language, "english") => Ok(()),
-            language => Err(unsupported(language, "as a language: only english is supported")),
-        }
     }
 }
 

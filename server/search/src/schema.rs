@@ -4,6 +4,7 @@ use holdfast_json::Path;
 use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 
+use crate::language::Language;
 use crate::options::{SearchOptions, unsupported, utf8};
 use crate::vector::Space;
 use crate::words::{Stopwords, folded};
@@ -23,6 +24,8 @@ pub(crate) struct Schema {
     /// A factor by which every score is multiplied.
     pub score: f64,
     pub stopwords: Stopwords,
+    /// The language of the texts, and of the queries that name no language.
+    pub language: Language,
     pub fields: Vec<Field>,
 }
 
@@ -91,8 +94,15 @@ impl Schema {
         let name = name.to_owned();
         let stopwords = Stopwords::default();
         let mut options = OptionReader::new(arguments);
-        let mut schema =
-            Self { name, is_of_json: false, prefixes: Vec::new(), score: 1.0, stopwords, fields: Vec::new() };
+        let mut schema = Self {
+            name,
+            is_of_json: false,
+            prefixes: Vec::new(),
+            score: 1.0,
+            stopwords,
+            language: Language::ENGLISH,
+            fields: Vec::new(),
+        };
         let texts = |list: OptionReader<'_>| {
             CommandResult::<Vec<_>>::from_iter(list.rest().iter().map(|word| utf8(word).map(str::to_owned)))
         };
@@ -110,7 +120,7 @@ impl Schema {
                     schema.stopwords = Stopwords::new(words.iter().map(|word| folded(word)));
                 }
                 b"SCORE" => schema.score = options.weight("SCORE")?,
-                b"LANGUAGE" => options.english()?,
+                b"LANGUAGE" => schema.language = Language::parse(options.value_of("LANGUAGE")?)?,
                 // These options only save memory in Redis's search module, so they are ignored.
                 b"MAXTEXTFIELDS" | b"NOHL" => {}
                 _ => return Err(unsupported(word, "in FT.CREATE")),

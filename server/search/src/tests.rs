@@ -254,7 +254,11 @@ fn definitions_of_version_1_1_are_read() {
 #[test]
 fn a_word_is_counted_once_however_it_matches() {
     let mut text = crate::words::Analysed::default();
-    text.add(b"run running runs rung overrunning running", &Default::default(), true);
+    text.add(
+        b"run running runs rung overrunning running",
+        &Default::default(),
+        Some(crate::language::Language::ENGLISH),
+    );
     let counts =
         [("running", Some("run")), ("run", Some("run")), ("running", None), ("ru", None), ("\x03", None)];
     assert_eq!(counts.map(|(word, stem)| text.count(word, stem)), [4, 4, 2, 0, 0]);

@@ -1,8 +1,6 @@
-//! Divides a text into words, and finds their English stems (Porter's second algorithm).
+//! Divides a text into words, and keeps them with their stems.
 
-use std::borrow::Cow;
-
-use rust_stemmers::{Algorithm, Stemmer};
+use crate::language::Language;
 
 /// The default stopwords of Redis's search module. They are not indexed, unless an index has its own
 /// STOPWORDS list.
@@ -72,20 +70,13 @@ pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = String> {
     })
 }
 
-pub(crate) fn stem(word: &str) -> Cow<'_, str> {
-    /// Words longer than this are not stemmed. No English word is that long, and stemming long words is slow,
-    /// because the stemmer copies the word for each letter that it marks.
-    const BYTES_MAX: usize = 64;
-    if word.len() > BYTES_MAX { word.into() } else { Stemmer::create(Algorithm::English).stem(word) }
-}
-
 /// The words of a field in their order, each with its stem.
 #[derive(Default, PartialEq)]
 pub(crate) struct Analysed(String);
 
 impl Analysed {
-    /// Adds the words of a string. Returns how many it has.
-    pub fn add(&mut self, text: &[u8], stopwords: &Stopwords, with_stems: bool) -> usize {
+    /// Adds the words of a string, and their stems if a language is given. Returns the number of words.
+    pub fn add(&mut self, text: &[u8], stopwords: &Stopwords, language: Option<Language>) -> usize {
         /// Words shorter than this are not stemmed, as in Redis's search module.
         const STEMMED_BYTES_MIN: usize = 4;
         if !self.0.is_empty() {
@@ -93,7 +84,8 @@ impl Analysed {
         }
         let add = |word: &String| {
             self.push(WORD, word);
-            let stem = (with_stems && word.len() >= STEMMED_BYTES_MIN).then(|| stem(word));
+            let stem =
+                language.filter(|_| word.len() >= STEMMED_BYTES_MIN).map(|language| language.stem(word));
             stem.filter(|stem| stem != word).inspect(|stem| self.push(STEM, stem));
         };
         words(text).filter(|word| !stopwords.has(word)).inspect(add).count()

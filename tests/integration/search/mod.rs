@@ -6,6 +6,7 @@ mod commands;
 mod libraries;
 mod maintenance;
 mod moments;
+mod texts;
 mod timeouts;
 mod tools;
 mod upgrade;

@@ -16,9 +16,10 @@ use holdfast_storage::number::{parse_f64, parse_i64};
 use super::syntax::{Condition, Pattern, Probe, Query, Words};
 use super::tokens::{Tokens, unescaped};
 use crate::document::normal_tag;
+use crate::language::Language;
 use crate::options::{SearchOptions, shown, unsupported};
 use crate::schema::{Flag, Kind, Schema};
-use crate::words::{is_in_word, lower_case, stem, words};
+use crate::words::{is_in_word, lower_case, words};
 
 /// Maximum nesting depth of parentheses, fields and signs around one word.
 const DEPTH_MAX: usize = 64;
@@ -32,6 +33,8 @@ pub(crate) struct Settings<'a> {
     is_dialect_2: bool,
     /// Words are not stemmed.
     is_verbatim: bool,
+    /// The language in which the words of the query are stemmed, if it is not that of the index.
+    language: Option<Language>,
     timeout_ms: Option<u64>,
     /// The name that SCORER gave, if that scorer is not supported. This is not an error yet, because redis-py
     /// sends SCORER even when it does not ask for scores.
@@ -53,7 +56,7 @@ impl<'a> Settings<'a> {
     pub fn read(&mut self, word: &[u8], options: &mut OptionReader<'a>, command: &str) -> CommandResult {
         match &word.to_ascii_uppercase()[..] {
             b"VERBATIM" => self.is_verbatim = true,
-            b"LANGUAGE" => options.english()?,
+            b"LANGUAGE" => self.language = Some(Language::parse(options.value_of("LANGUAGE")?)?),
             b"TIMEOUT" => self.timeout_ms = Some(options.count("TIMEOUT")? as u64).filter(|ms| *ms > 0),
             b"DIALECT" => match options.value_of("DIALECT")? {
                 dialect @ (b"1" | b"2") => self.is_dialect_2 = dialect == b"2",
@@ -418,7 +421,8 @@ impl<'a> Parser<'_, 'a> {
         } else if before || after || self.settings.is_verbatim {
             self.text(Words::One(with_stars(word, before, after)))
         } else {
-            self.text(Words::Stemmed { stem: stem(&text).into(), word: text })
+            let language = self.settings.language.unwrap_or(self.schema.language);
+            self.text(Words::Stemmed { stem: language.stem(&text).into(), word: text })
         })
     }
 
