@@ -90,13 +90,7 @@ impl<'m> Moment<'m> {
     }
 
     pub fn score(&self, document: &Document) -> f64 {
-        let condition = &self.query.condition;
-        let score = if condition.has_text() {
-            self.evaluator.score(condition, document, self.statistics)
-        } else {
-            1.0
-        };
-        score * self.evaluator.schema.score
+        self.evaluator.score(self.query, document, self.statistics)
     }
 
     /// Calls `read` with the value that the document's key had at the point in time of the search.

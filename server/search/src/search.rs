@@ -87,9 +87,6 @@ impl<'a> Request<'a> {
                 _ => settings.read(word, &mut options, "FT.SEARCH")?,
             }
         }
-        if has_scores {
-            settings.check_scorer()?;
-        }
         let query = settings.parse(text, schema)?;
         let sorted_by =
             sorted_by.map(|(name, is_descending)| (name.strip_prefix(b"@").unwrap_or(name), is_descending));
@@ -100,7 +97,7 @@ impl<'a> Request<'a> {
                 let property = Property::indexed(name, schema, &query)?.ok_or_else(unknown)?;
                 Some(SortBy { property, is_descending })
             }
-            None if query.nearest.is_none() && query.condition.has_text() => {
+            None if query.nearest.is_none() && query.has_different_scores() => {
                 Some(SortBy { property: Property::Score, is_descending: true })
             }
             None => None,

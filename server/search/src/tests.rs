@@ -207,6 +207,7 @@ fn a_bad_query_gets_an_error_whatever_its_bytes_are() {
         ("@n:{a}".into(), "Expected a TAG"),
         ("@t:{$missing}".into(), "No such parameter"),
         ("@x:w'a?'".into(), "not supported"),
+        ("dog=>{$epsilon: 1}".into(), "not supported"),
         ("a=>{$slop: 1}".into(), "not supported"),
         ("*=>[KNN 1 @v abc]".into(), "3 bytes instead of 2"),
     ] {
@@ -315,10 +316,10 @@ fn a_shared_table_stays_as_it_was() {
 #[test]
 fn a_score_is_positive_although_documents_have_gone_since_its_word_was_counted() {
     let (schema, work) = (schema(), Work::new(Limit::Usual, 0));
-    let condition = parse(&schema, "2", b"dog").unwrap().condition;
-    let Condition::Text { frequency, .. } = &condition else { unreachable!() };
+    let query = parse(&schema, "2", b"dog").unwrap();
+    let Condition::Text { frequency, .. } = &query.condition else { unreachable!() };
     frequency.set(12);
     let (document, all) =
         (document(&schema, "key", r#"{"x":"dog"}"#), Statistics { documents: 10, words: 10 });
-    assert!(Evaluator { schema: &schema, now_ms: 1, work: &work }.score(&condition, &document, all) > 0.0);
+    assert!(Evaluator { schema: &schema, now_ms: 1, work: &work }.score(&query, &document, all) > 0.0);
 }

@@ -140,7 +140,6 @@ fn a_limit_gives_an_error_and_never_a_short_result() {
         &mut client,
         "
         FT.SEARCH shop * HIGHLIGHT => not supported
-        FT.SEARCH shop leaf SCORER TFIDF WITHSCORES => only BM25STD
         EVAL for·i=1,30000·do·redis.call('HSET','more:'..i,'name',i)·end·return·1 0 => 1",
     );
     let before: u64 = client.info("used_memory");

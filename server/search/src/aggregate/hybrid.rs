@@ -280,7 +280,6 @@ impl<'a> Request<'a> {
         if !is_ranked && steps.sorts() {
             return Err(CommandError::err("NOSORT is not allowed with SORTBY"));
         }
-        settings.check_scorer()?;
         steps.limit_by_default()?;
         let mut plan = Plan::new(schema, without_vectors(settings.parse(text, schema)?)?);
         let combined = |scores: &Scores| Some(scores.combined);
@@ -300,11 +299,11 @@ impl<'a> Request<'a> {
         Ok(Self { plan, vector_query: vector.query(combine.window, &settings, schema)?, combine, is_ranked })
     }
 
-    /// The best matches of the text search with their scores, the best first. Only words contribute to a
-    /// score, so a query without words leaves the ranking of a linear fusion to the vectors.
+    /// The best matches of the text search with their scores, the best first. A query that only filters gives
+    /// no scores, so it leaves the ranking of a linear fusion to the vectors.
     fn best_texts<'m>(&self, text: &Moment<'m>) -> Result<Vec<(&'m Document, f64)>, Stop> {
         let (window, work) = (self.combine.window, text.evaluator.work);
-        if !self.plan.query.condition.has_text() {
+        if !self.plan.query.is_scored {
             let (total, matches) = text.matches();
             work.afford(total.min(window), DOCUMENT_STEPS)?;
             return Ok(matches.take(window).map(|document| (document, 0.0)).collect());

@@ -199,7 +199,6 @@ impl<'a> Plan<'a> {
         }
         let mut plan = Self { cursor, ..Self::new(schema, settings.parse(text, schema)?) };
         if has_scores {
-            settings.check_scorer()?;
             plan.load(b"__score", Source::Property(Property::Score))?;
         }
         for (name, probe) in plan.query.distances.clone() {

@@ -145,7 +145,7 @@ impl Evaluator<'_> {
         document.is_live(self.now_ms) && self.meets(condition, document)
     }
 
-    fn meets(self, condition: &Condition, document: &Document) -> bool {
+    pub(super) fn meets(self, condition: &Condition, document: &Document) -> bool {
         let value = |field: &usize| document.value(*field, self.now_ms);
         self.work.spend(1)
             && match condition {
@@ -183,20 +183,67 @@ impl Evaluator<'_> {
     }
 
     /// Counts how often these words occur in a field of the document.
-    fn count(self, field: usize, words: &Words, document: &Document) -> usize {
+    pub(super) fn count(self, field: usize, words: &Words, document: &Document) -> usize {
         let Value::Text(text) = document.value(field, self.now_ms) else { return 0 };
-        let count =
-            |word, stem| if self.work.spend(8 + text.bytes() / 64) { text.count(word, stem) } else { 0 };
         match words {
             Words::Stemmed { word, stem } => {
-                count(word, (!self.schema.fields[field].has(Flag::NoStem)).then_some(stem))
+                let has_stems = !self.schema.fields[field].has(Flag::NoStem);
+                self.count_word(field, word, has_stems.then_some(stem), document)
             }
-            Words::One(Pattern::Exact(word)) => str::from_utf8(word).map_or(0, |word| count(word, None)),
+            Words::One(Pattern::Exact(word)) => {
+                str::from_utf8(word).map_or(0, |word| self.count_word(field, word, None, document))
+            }
             _ if !self.work.spend(1 + text.bytes() / 8) => 0,
             Words::One(pattern) => {
                 text.words().filter(|(word, _)| pattern.matches(word.as_bytes(), self.work)).count()
             }
             Words::Phrase(phrase) => self.count_phrase(text, phrase),
+        }
+    }
+
+    /// Counts how often a word occurs in a field of the document. If `stem` is given, the other words with
+    /// that stem count too.
+    pub(super) fn count_word(
+        self,
+        field: usize,
+        word: &str,
+        stem: Option<&str>,
+        document: &Document,
+    ) -> usize {
+        match document.value(field, self.now_ms) {
+            Value::Text(text) if self.work.spend(8 + text.bytes() / 64) => text.count(word, stem),
+            _ => 0,
+        }
+    }
+
+    /// The words that a condition searches for, in their order, each with the fields that are searched.
+    /// Negated words are left out.
+    pub fn sought_words<'c>(self, condition: &'c Condition) -> Vec<(&'c [usize], &'c Words)> {
+        let mut found = Vec::new();
+        let mut pending = vec![condition];
+        while let Some(condition) = pending.pop() {
+            match condition {
+                Condition::All(parts) | Condition::Any(parts) if self.work.spend(parts.len()) => {
+                    pending.extend(parts.iter().rev());
+                }
+                Condition::Optional(inner) | Condition::Weighted(_, inner) => pending.push(inner),
+                Condition::Text { fields, words, .. } => found.push((&fields[..], words)),
+                _ => {}
+            }
+        }
+        found
+    }
+
+    /// Whether `words` searches for this word of a field. Each word of a phrase counts, wherever it stands.
+    pub fn is_among(self, field: usize, word: &str, stem: &str, words: &Words) -> bool {
+        match words {
+            Words::One(pattern) => pattern.matches(word.as_bytes(), self.work),
+            Words::Stemmed { word: own_word, stem: own_stem } => {
+                let has_stem = || own_stem == word || own_stem == stem;
+                self.work.spend(1)
+                    && (own_word == word || has_stem() && !self.schema.fields[field].has(Flag::NoStem))
+            }
+            Words::Phrase(phrase) => self.work.spend(phrase.len()) && phrase.iter().any(|own| own == word),
         }
     }
 
@@ -211,40 +258,5 @@ impl Evaluator<'_> {
             count += usize::from(phrase.iter().all(is_next));
         }
         count
-    }
-
-    /// Okapi BM25 (Robertson and Zaragoza, 2009), with the constants of Lucene and of the search module.
-    pub fn score(self, condition: &Condition, document: &Document, all: Statistics) -> f64 {
-        const K1: f64 = 1.2;
-        const B: f64 = 0.75;
-        let if_met = |inner: &Condition| match inner {
-            Condition::All(_) if !self.meets(inner, document) => 0.0,
-            _ => self.score(inner, document, all),
-        };
-        match condition {
-            _ if !self.work.spend(1) => 0.0,
-            Condition::All(parts) | Condition::Any(parts) => parts.iter().map(if_met).sum::<f64>() + 0.0,
-            Condition::Optional(inner) => if_met(inner),
-            Condition::Weighted(weight, inner) => weight * if_met(inner),
-            Condition::Text { fields, words, frequency } => {
-                let weighted = |field: &usize| match self.schema.fields[*field].kind {
-                    Kind::Text { weight } => weight * self.count(*field, words, document) as f64,
-                    _ => 0.0,
-                };
-                // Documents may have been deleted since they were counted. A negative inverse document
-                // frequency would reverse the order of the scores.
-                let with_words = frequency.get().min(all.documents) as f64;
-                let count: f64 = fields.iter().map(weighted).sum();
-                let rarity = (1.0 + (all.documents as f64 - with_words + 0.5) / (with_words + 0.5)).ln();
-                let length = document.words as f64 * all.documents as f64 / all.words.max(1) as f64;
-                rarity * count * (K1 + 1.0) / (count + K1 * (1.0 - B + B * length))
-            }
-            Condition::Not(_)
-            | Condition::Tag(..)
-            | Condition::Range(..)
-            | Condition::Circle(..)
-            | Condition::Near(..)
-            | Condition::Missing(_) => 0.0,
-        }
     }
 }

@@ -4,6 +4,8 @@
 mod syntax;
 /// Tests one document against a query, without an index.
 mod evaluate;
+/// Computes how well a document matches.
+mod score;
 /// Finds the nearest vectors.
 mod nearest;
 /// Reads the words, numbers and strings of a query.

@@ -13,7 +13,7 @@ use holdfast_protocol::command_table::arguments::{OptionReader, is};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::number::{parse_f64, parse_i64};
 
-use super::syntax::{Condition, Pattern, Probe, Query, Words};
+use super::syntax::{Condition, Pattern, Probe, Query, Scorer, Words};
 use super::tokens::{Tokens, unescaped};
 use crate::document::normal_tag;
 use crate::language::Language;
@@ -36,9 +36,8 @@ pub(crate) struct Settings<'a> {
     /// The language in which the words of the query are stemmed, if it is not that of the index.
     language: Option<Language>,
     timeout_ms: Option<u64>,
-    /// The name that SCORER gave, if that scorer is not supported. This is not an error yet, because redis-py
-    /// sends SCORER even when it does not ask for scores.
-    other_scorer: Option<&'a [u8]>,
+    scorer: Scorer,
+    tanh_factor: Option<f64>,
     /// Conditions that were given as options, outside the query. Each consists of a field's name, followed by
     /// the arguments that a query would have in square brackets.
     pub filters: Vec<&'a [&'a [u8]]>,
@@ -64,11 +63,15 @@ impl<'a> Settings<'a> {
                     return Err(unsupported(dialect, "as a dialect: only dialects 1 and 2 are supported"));
                 }
             },
-            b"SCORER" => match options.value_of("SCORER")? {
-                scorer if is(scorer, "BM25STD") => self.other_scorer = None,
-                scorer if is(scorer, "TFIDF") => self.other_scorer = Some(scorer),
-                scorer => return Err(other_scorer(scorer)),
-            },
+            b"SCORER" => {
+                let word = options.value_of("SCORER")?;
+                let Some((_, scorer)) = Scorer::ALL.into_iter().find(|(name, _)| is(word, name)) else {
+                    let names = Scorer::ALL.map(|(name, _)| name).join(", ");
+                    return Err(unsupported(word, &format!("as a scorer. The scorers are {names}")));
+                };
+                self.scorer = scorer;
+            }
+            b"BM25STD_TANH_FACTOR" => self.tanh_factor = Some(options.count("BM25STD_TANH_FACTOR")? as f64),
             b"PARAMS" => match options.list("PARAMS")?.rest().as_chunks() {
                 (pairs, []) => self.parameters.extend(pairs.iter().map(|[name, value]| (*name, *value))),
                 _ => return Err(CommandError::err("PARAMS needs pairs of a name and a value")),
@@ -78,9 +81,14 @@ impl<'a> Settings<'a> {
         Ok(())
     }
 
-    /// Checks that the command may return scores.
-    pub fn check_scorer(&self) -> CommandResult {
-        self.other_scorer.map_or(Ok(()), |scorer| Err(other_scorer(scorer)))
+    fn scorer(&self) -> CommandResult<Scorer> {
+        match (self.scorer, self.tanh_factor) {
+            (scorer, None) => Ok(scorer),
+            (Scorer::Bm25StdTanh { .. }, Some(factor @ 1.0..)) => Ok(Scorer::Bm25StdTanh { factor }),
+            _ => Err(CommandError::err(
+                "BM25STD_TANH_FACTOR must be at least 1, and needs SCORER BM25STD.TANH",
+            )),
+        }
     }
 
     pub fn parameter(&self, name: &[u8]) -> CommandResult<&'a [u8]> {
@@ -120,21 +128,28 @@ impl<'a> Settings<'a> {
             let field = parser.field_named(filter[0])?;
             parts.push(parser.in_brackets(field, &filter[1..])?);
         }
-        let condition = joined(parts, Condition::All).expect("there is a part");
+        let mut condition = joined(parts, Condition::All);
         let nearest =
             (self.is_dialect_2 && parser.tokens.takes("=>")).then(|| parser.nearest()).transpose()?;
+        if nearest.is_some() {
+            condition = parser.with_attributes(condition, parser.distances.len() - 1)?;
+        }
+        let condition = condition.expect("there is a part");
         match parser.tokens.0.trim_ascii() {
             [] => {
                 parser.distances.retain(|(name, _)| !name.is_empty());
-                Ok(Query { condition, nearest, distances: parser.distances, timeout_ms: self.timeout_ms })
+                Ok(Query {
+                    is_scored: condition.is_scored(),
+                    condition,
+                    nearest,
+                    distances: parser.distances,
+                    timeout_ms: self.timeout_ms,
+                    scorer: self.scorer()?,
+                })
             }
             _ => Err(parser.syntax("unexpected text after the end of the query")),
         }
     }
-}
-
-fn other_scorer(name: &[u8]) -> CommandError {
-    unsupported(name, "as a scorer: only BM25STD is supported")
 }
 
 /// A parsed condition. It is `None` if the condition consists only of stopwords, which are ignored.
@@ -300,7 +315,9 @@ impl<'a> Parser<'_, 'a> {
                 b"$yield_distance_as" if self.distances.len() == first + 1 => {
                     self.distances[first].0 = unescaped(self.value(value)?);
                 }
-                b"$epsilon" | b"$ef_runtime" | b"$hybrid_policy" | b"$batch_size" => {}
+                // These attributes tune an approximate vector search. An exact search satisfies any value.
+                b"$epsilon" | b"$ef_runtime" | b"$hybrid_policy" | b"$batch_size"
+                    if self.distances.len() > first => {}
                 _ => return Err(unsupported(name, "as an attribute of this condition")),
             }
         }
@@ -628,7 +645,6 @@ impl<'a> Parser<'_, 'a> {
             }
         }
         self.distances.push((name, probe.clone()));
-        self.with_attributes(None, self.distances.len() - 1)?;
         Ok((count, probe))
     }
 }

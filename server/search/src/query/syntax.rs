@@ -17,12 +17,60 @@ pub(crate) struct Query {
     pub distances: Vec<(Vec<u8>, Rc<Probe>)>,
     /// The value of TIMEOUT, unless it is absent or 0.
     pub timeout_ms: Option<u64>,
+    pub scorer: Scorer,
+    /// The result of [`Condition::is_scored`], which is needed for each document.
+    pub is_scored: bool,
+}
+
+/// The formula for scores that the option SCORER chooses.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) enum Scorer {
+    #[default]
+    Bm25Std,
+    /// BM25STD, mapped to the range from 0 to 1 by `tanh(score / factor)`.
+    Bm25StdTanh { factor: f64 },
+    /// The search module's older variant of BM25.
+    Bm25,
+    /// TF-IDF, relative to the document's most frequent word.
+    TfIdf,
+    /// TF-IDF, relative to the document's length.
+    TfIdfDocNorm,
+    /// The number of matching words. Of several alternatives, only the best one counts.
+    DisMax,
+    /// The SCORE of the index.
+    DocScore,
+    /// Compares payloads. No document has a payload, and the search module gives such documents the score 0.
+    Hamming,
+}
+
+impl Scorer {
+    /// Each scorer with its name.
+    pub const ALL: [(&str, Self); 8] = [
+        ("BM25STD", Self::Bm25Std),
+        ("BM25STD.TANH", Self::Bm25StdTanh { factor: 4.0 }),
+        ("BM25", Self::Bm25),
+        ("TFIDF", Self::TfIdf),
+        ("TFIDF.DOCNORM", Self::TfIdfDocNorm),
+        ("DISMAX", Self::DisMax),
+        ("DOCSCORE", Self::DocScore),
+        ("HAMMING", Self::Hamming),
+    ];
 }
 
 impl Query {
     /// The query that matches every document.
     pub fn everything() -> Self {
-        Self { condition: Condition::EVERYTHING, nearest: None, distances: Vec::new(), timeout_ms: None }
+        let (nearest, distances, timeout_ms, scorer, is_scored) = Default::default();
+        Self { condition: Condition::EVERYTHING, nearest, distances, timeout_ms, scorer, is_scored }
+    }
+
+    /// Whether the matching documents can get different scores.
+    pub fn has_different_scores(&self) -> bool {
+        match self.scorer {
+            Scorer::TfIdf | Scorer::TfIdfDocNorm => true,
+            Scorer::DocScore | Scorer::Hamming => false,
+            Scorer::Bm25Std | Scorer::Bm25StdTanh { .. } | Scorer::Bm25 | Scorer::DisMax => self.is_scored,
+        }
     }
 }
 
@@ -81,7 +129,15 @@ impl Condition {
     pub const EVERYTHING: Self = Self::All(Vec::new());
     pub const NOTHING: Self = Self::Any(Vec::new());
 
-    /// Whether the condition searches text, so that the matching documents can get different scores.
+    /// Whether some part of the condition contributes to the score.
+    pub fn is_scored(&self) -> bool {
+        match self {
+            Self::All(parts) | Self::Any(parts) => parts.iter().any(Self::is_scored),
+            _ => matches!(self, Self::Text { .. } | Self::Optional(_) | Self::Weighted(..)),
+        }
+    }
+
+    /// Whether the condition searches text.
     pub fn has_text(&self) -> bool {
         match self {
             Self::All(parts) | Self::Any(parts) => parts.iter().any(Self::has_text),
