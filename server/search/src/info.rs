@@ -123,7 +123,7 @@ fn describe(schema: &Schema, entry: &Entry, cursors: usize, now_ms: u64) -> Item
     ];
     let mut pairs = vec![
         ("index_name", text(&schema.name)),
-        ("index_options", Item::List(Vec::new())),
+        ("index_options", texts(if schema.allows_excerpts { &[] } else { &["NOHL"] })),
         ("index_definition", Item::Map(definition)),
         ("attributes", Item::List(schema.fields.iter().map(describe_field).collect())),
         ("num_docs", Item::Count(documents)),

@@ -53,6 +53,8 @@ mod shortlist;
 mod moment;
 /// The values that a command can return, and sort by.
 mod property;
+/// HIGHLIGHT and SUMMARIZE.
+mod excerpts;
 /// FT.SEARCH.
 mod search;
 /// FT.AGGREGATE, FT.HYBRID and FT.CURSOR.

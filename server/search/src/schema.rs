@@ -26,6 +26,8 @@ pub(crate) struct Schema {
     pub stopwords: Stopwords,
     /// The language of the texts, and of the queries that name no language.
     pub language: Language,
+    /// Whether a search may use HIGHLIGHT and SUMMARIZE. NOHL forbids them.
+    pub allows_excerpts: bool,
     pub fields: Vec<Field>,
 }
 
@@ -101,6 +103,7 @@ impl Schema {
             score: 1.0,
             stopwords,
             language: Language::ENGLISH,
+            allows_excerpts: true,
             fields: Vec::new(),
         };
         let texts = |list: OptionReader<'_>| {
@@ -121,8 +124,9 @@ impl Schema {
                 }
                 b"SCORE" => schema.score = options.weight("SCORE")?,
                 b"LANGUAGE" => schema.language = Language::parse(options.value_of("LANGUAGE")?)?,
-                // These options only save memory in Redis's search module, so they are ignored.
-                b"MAXTEXTFIELDS" | b"NOHL" => {}
+                b"NOHL" => schema.allows_excerpts = false,
+                // This option allows more than 32 text fields, which every index may have anyway.
+                b"MAXTEXTFIELDS" => {}
                 _ => return Err(unsupported(word, "in FT.CREATE")),
             }
         }

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use foldhash::HashMap;
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::CommandError;
@@ -12,6 +13,7 @@ use holdfast_storage::types::ValueRef;
 use crate::cell::{Cell, write_results};
 use crate::context::{SearchContext, no_such_index};
 use crate::document::Document;
+use crate::excerpts::Excerpts;
 use crate::moment::{DOCUMENT_STEPS, KEY_STEPS, Moment, Stop, first_of};
 use crate::options::{SearchOptions, shown};
 use crate::property::{PROPERTIES_MAX, Property};
@@ -25,16 +27,25 @@ struct SortBy {
     is_descending: bool,
 }
 
+/// A value that the reply contains for each match.
+struct Returned {
+    /// The name in the reply.
+    name: Vec<u8>,
+    /// The name of the hash's field, or the JSON path.
+    source: Vec<u8>,
+    property: Property,
+}
+
 struct Request<'a> {
     query: Query,
     order: Option<SortBy>,
     page: Range<usize>,
     has_scores: bool,
     has_contents: bool,
-    /// The properties to return, each with its name in the reply.
-    named: Vec<(Vec<u8>, Property)>,
+    named: Vec<Returned>,
     /// The whole content of the key is returned, too.
     is_whole: bool,
+    excerpts: Excerpts<'a>,
     schema: &'a Schema,
 }
 
@@ -66,6 +77,7 @@ impl<'a> Request<'a> {
         let mut returned = None;
         let mut has_scores = false;
         let mut has_contents = true;
+        let mut excerpts = Excerpts::default();
         while let Some(word) = options.next_word() {
             match &word.to_ascii_uppercase()[..] {
                 b"NOCONTENT" => has_contents = false,
@@ -73,6 +85,8 @@ impl<'a> Request<'a> {
                 // These options are ignored, because the number of matches is always exact.
                 b"WITHCOUNT" | b"WITHOUTCOUNT" => {}
                 b"RETURN" => returned = Some(options.list("RETURN")?),
+                b"HIGHLIGHT" => excerpts.read_highlight(&mut options, schema)?,
+                b"SUMMARIZE" => excerpts.read_summarize(&mut options, schema)?,
                 b"FILTER" => settings.filters.push(options.several("FILTER", 3)?),
                 b"GEOFILTER" => settings.filters.push(options.several("GEOFILTER", 5)?),
                 b"INFIELDS" => settings.text_fields = options.list("INFIELDS")?.rest(),
@@ -129,14 +143,24 @@ impl<'a> Request<'a> {
         if names.len() > PROPERTIES_MAX {
             return Err(CommandError::err(format_args!("RETURN may name at most {PROPERTIES_MAX} fields")));
         }
-        let mut named: Vec<(Vec<u8>, Property)> = Vec::new();
+        let mut named: Vec<Returned> = Vec::new();
         for (shown, name) in names {
-            if named.iter().all(|(earlier, _)| earlier != shown) {
-                named.push((shown.to_vec(), Property::stored(name, schema, &query)?));
+            if named.iter().all(|earlier| earlier.name != shown) {
+                let source = schema.field(name).map_or(name, |field| schema.fields[field].source.as_bytes());
+                let property = Property::stored(name, schema, &query)?;
+                named.push(Returned { name: shown.to_vec(), source: source.to_vec(), property });
             }
         }
         has_contents &= is_whole || !named.is_empty();
-        Ok(Self { query, order, page, has_scores, has_contents, named, is_whole, schema })
+        if excerpts.are_wanted() && has_contents && is_whole && schema.is_of_json {
+            return Err(CommandError::err(
+                "HIGHLIGHT and SUMMARIZE cannot change a whole JSON document. Name its fields with RETURN",
+            ));
+        }
+        excerpts.retain(schema, |field| {
+            is_whole || named.iter().any(|own| own.source == field.source.as_bytes())
+        });
+        Ok(Self { query, order, page, has_scores, has_contents, named, is_whole, excerpts, schema })
     }
 
     /// Returns the total number of matches, and the matches on the requested page.
@@ -190,7 +214,10 @@ impl<'a> Request<'a> {
         }
         if self.has_contents {
             label(reply, "extra_attributes");
-            moment.read(data, document, |value| self.write_contents(moment, reply, document, value))??;
+            let excerpts = self.excerpts.of(&self.query, moment, data, document)?;
+            moment.read(data, document, |value| {
+                self.write_contents(moment, reply, document, value, &excerpts)
+            })??;
         }
         if is_resp3 {
             label(reply, "values");
@@ -205,11 +232,15 @@ impl<'a> Request<'a> {
         reply: &mut ReplyWriter<'_>,
         document: &Document,
         value: ValueRef<'_>,
+        excerpts: &HashMap<&[u8], Vec<u8>>,
     ) -> CommandResult {
         let start = reply.begin_aggregate();
         let mut pairs = 0;
-        for (name, property) in &self.named {
-            let cell = property.cell(moment, document, Some(value))?;
+        for Returned { name, source, property } in &self.named {
+            let cell = match excerpts.get(&source[..]) {
+                Some(excerpt) => Cell::text(excerpt),
+                None => property.cell(moment, document, Some(value))?,
+            };
             if !cell.is_missing() {
                 reply.bulk(name);
                 cell.write(reply);
@@ -226,10 +257,10 @@ impl<'a> Request<'a> {
             }
             ValueRef::Hash(hash) if self.is_whole => {
                 let fields = hash.at(moment.evaluator.now_ms).into_iter().flat_map(|hash| hash.iter());
-                for (name, value) in fields.filter(|(name, _)| self.named.iter().all(|(own, _)| own != name))
+                for (name, value) in fields.filter(|(name, _)| self.named.iter().all(|own| own.name != *name))
                 {
                     reply.bulk(name);
-                    reply.bulk(value);
+                    reply.bulk(excerpts.get(name).map_or(value, Vec::as_slice));
                     pairs += 1;
                 }
             }

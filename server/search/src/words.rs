@@ -1,5 +1,7 @@
 //! Divides a text into words, and keeps them with their stems.
 
+use std::ops::Range;
+
 use crate::language::Language;
 
 /// The default stopwords of Redis's search module. They are not indexed, unless an index has its own
@@ -56,15 +58,25 @@ pub(crate) fn lower_case(bytes: &[u8]) -> Box<[u8]> {
 }
 
 /// The words of a text, in lower case. A backslash makes the next character part of the word.
-pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = String> {
+pub(crate) fn words(text: &[u8]) -> impl Iterator<Item = String> {
+    words_with_spans(text).map(|(word, _)| word)
+}
+
+/// As [`words`], and each word comes with the range of bytes that it takes in the text.
+pub(crate) fn words_with_spans(whole: &[u8]) -> impl Iterator<Item = (String, Range<usize>)> {
+    let mut text = whole;
     std::iter::from_fn(move || {
         let mut word = Vec::new();
+        let mut from_start = text;
         loop {
             match text {
                 [b'\\', byte, rest @ ..] if !byte.is_ascii_control() => (text, ()) = (rest, word.push(*byte)),
                 [byte, rest @ ..] if is_in_word(*byte) => (text, ()) = (rest, word.push(*byte)),
-                [_, rest @ ..] if word.is_empty() => text = rest,
-                _ => return (!word.is_empty()).then(|| folded(&String::from_utf8_lossy(&word))),
+                [_, rest @ ..] if word.is_empty() => (text, from_start) = (rest, rest),
+                _ => {
+                    let span = whole.len() - from_start.len()..whole.len() - text.len();
+                    return (!word.is_empty()).then(|| (folded(&String::from_utf8_lossy(&word)), span));
+                }
             }
         }
     })

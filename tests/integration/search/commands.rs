@@ -139,7 +139,7 @@ fn a_limit_gives_an_error_and_never_a_short_result() {
     check(
         &mut client,
         "
-        FT.SEARCH shop * HIGHLIGHT => not supported
+        FT.SEARCH shop * INORDER => not supported
         EVAL for·i=1,30000·do·redis.call('HSET','more:'..i,'name',i)·end·return·1 0 => 1",
     );
     let before: u64 = client.info("used_memory");

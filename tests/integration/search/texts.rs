@@ -60,3 +60,39 @@ fn each_scorer_has_its_own_formula() {
         FT.SEARCH j @kind:{old}|@kind:{new}=>{$weight:3} NOCONTENT WITHSCORES DIALECT 2 => = 2 j2 3 j1 0";
     check(&mut node.client(), dialogue);
 }
+
+#[test]
+fn the_words_of_a_query_are_highlighted_and_the_texts_around_them_are_summarized() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let mut client = node.client();
+    let dialogue = r#"
+        FT.CREATE i SCHEMA t AS title TEXT body TEXT kind TAG
+        HSET a t Green·Teas body one·tea·two·three·four·five·six·tea,·tea·seven·eight·nine kind tea => 3
+        FT.SEARCH i tea HIGHLIGHT => t Green <b>Teas</b> body one <b>tea</b> two
+        FT.SEARCH i tea HIGHLIGHT RETURN 1 kind => = 1 a kind tea
+        FT.SEARCH i tea VERBATIM HIGHLIGHT RETURN 1 title => = 1 a title Green Teas
+        FT.SEARCH i gre*·-(teas·cup) HIGHLIGHT TAGS [ ] RETURN 3 title AS x => = 1 a x [Green] Teas
+        FT.SEARCH i "green·teas" HIGHLIGHT FIELDS 1 title RETURN 1 t => = 1 a t <b>Green</b> <b>Teas</b>
+        FT.SEARCH i tea HIGHLIGHT FIELDS 1 body RETURN 1 title => = 1 a title Green Teas
+        FT.SEARCH i tea SUMMARIZE LEN 4 SEPARATOR | RETURN 1 body => = 1 a body one tea two|six tea, tea seven|
+        FT.SEARCH i tea SUMMARIZE LEN 2 FRAGS 1 HIGHLIGHT RETURN 1 body => body <b>tea</b>, <b>tea</b>...
+        FT.SEARCH i green SUMMARIZE LEN 3 FRAGS 1 RETURN 2 t body => = 1 a t Green ...  body one tea two
+        FT.SEARCH i tea SUMMARIZE FRAGS 0 => from 1 to
+        FT.SEARCH i tea HIGHLIGHT FIELDS 1 other => not in schema
+        FT.CREATE plain NOHL SCHEMA t TEXT
+        FT.SEARCH plain tea SUMMARIZE => NOHL
+        FT.INFO plain => index_options NOHL
+        FT.CREATE j ON JSON SCHEMA $.t AS t TEXT $.list AS list TEXT
+        JSON.SET b $ {"t":"green·tea","list":["tea"]}
+        FT.SEARCH j tea HIGHLIGHT RETURN 2 t list => = 1 b t green <b>tea</b> list ["tea"]
+        FT.SEARCH j tea HIGHLIGHT => with RETURN"#;
+    check(&mut client, dialogue);
+    client.call(&["HSET", "long", "t", &"x ".repeat(100_000)]);
+    let tag = "<".repeat(1024);
+    let dialogue = format!(
+        "
+        FT.SEARCH i x HIGHLIGHT TAGS {tag}< > => at most 1024 bytes
+        FT.SEARCH i x HIGHLIGHT TAGS {tag} {tag} => takes too long"
+    );
+    check(&mut client, &dialogue);
+}
