@@ -1,7 +1,7 @@
 //! Commands that read documents or describe their values.
 
-use holdfast_json::{Budget, JsonRef, Kind, Layout, Path, Step, Text, unquoted};
-use holdfast_protocol::command_table::arguments::{OptionReader, is};
+use holdfast_json::{Budget, JsonRef, Kind, Layout, Number, Path, Step, Text, unquoted};
+use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::slots::LockedSlots;
@@ -114,10 +114,10 @@ pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
         } else if options.is("NOESCAPE") {
             // NOESCAPE is accepted and ignored. It exists because older versions of Redis's JSON module
             // escaped more characters.
-        } else if (options.is("STRING") || options.is("EXPAND"))
-            && paths.last().is_some_and(|(last, _)| is(last, "FORMAT"))
-        {
-            return Err(CommandError::err("FORMAT is not supported"));
+        } else if options.is("FORMAT") && options.remaining() > 0 {
+            return Err(CommandError::err(
+                "FORMAT is not supported. To read a member of that name, write $.FORMAT",
+            ));
         } else {
             paths.push((word, path(word)?))
         }
@@ -223,4 +223,58 @@ pub fn objkeys(context: &mut DataContext<'_, '_>) -> CommandResult {
         }
     };
     reading.reply(context, |value| value.kind() == Kind::Object, write)
+}
+
+/// JSON.RESP key \[path\]
+pub fn resp(context: &mut DataContext<'_, '_>) -> CommandResult {
+    /// A value takes at most about this many times as many bytes in RESP as in JSON.
+    const GROWTH: usize = 4;
+    let DataContext { arguments, data, reply, .. } = context;
+    let text = last_path(arguments)?;
+    let path = path(text)?;
+    let Some(root) = document(data, arguments[1])? else {
+        reply.null();
+        return Ok(());
+    };
+    let mut values = values(&path, root)?;
+    if path.is_legacy {
+        values = vec![*values.first().ok_or_else(|| no_value(text, ""))?];
+    }
+    budget_for(root).spend_on(&values).map_err(CommandError::err)?;
+    if GROWTH * values.iter().map(|value| value.text_bytes()).sum::<usize>() > TEXT_BYTES_MAX {
+        return Err(CommandError::err(format_args!(
+            "the reply could take more than {TEXT_BYTES_MAX} bytes. Select fewer values"
+        )));
+    }
+    if !path.is_legacy {
+        reply.array(values.len());
+    }
+    values.into_iter().for_each(|value| write_as_resp(reply, value));
+    Ok(())
+}
+
+/// Writes a value with the types of RESP. An array or object becomes an array that begins with `[` or `{`.
+fn write_as_resp(reply: &mut ReplyWriter<'_>, value: JsonRef<'_>) {
+    match (value.kind(), value.as_number()) {
+        (_, Some(Number::Float(number))) => reply.double(number),
+        (_, Some(Number::Integer(number))) => match i64::try_from(number) {
+            Ok(number) => reply.integer(number),
+            Err(_) => reply.big_number(&number.to_string()),
+        },
+        (Kind::Boolean, _) => reply.simple(if value.as_bool() == Some(true) { "true" } else { "false" }),
+        (kind @ (Kind::Array | Kind::Object), _) => {
+            let (mark, replies_per_item) = if kind == Kind::Array { ("[", 1) } else { ("{", 2) };
+            reply.array(1 + replies_per_item * value.count());
+            reply.simple(mark);
+            for (step, item) in value.items() {
+                if let Step::Name(name) = step {
+                    reply.bulk(unquoted(name).as_bytes());
+                }
+                write_as_resp(reply, item);
+            }
+        }
+        (Kind::String | Kind::Null | Kind::Number, _) => {
+            reply.bulk_or_null(value.as_str().as_deref().map(str::as_bytes));
+        }
+    }
 }

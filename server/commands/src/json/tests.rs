@@ -42,6 +42,37 @@ fn a_path_names_values_to_read_replace_and_add() {
 }
 
 #[test]
+fn a_document_is_read_as_nested_replies_but_in_no_other_format() {
+    let mut tester = check(
+        r#"
+        JSON.SET d $ {"a":[1,2.5,true,null,"s"],"o":{},"FORMAT":18446744073709551615} => OK
+        JSON.RESP d .a[0] => 1
+        JSON.RESP d .FORMAT => 18446744073709551615
+        JSON.RESP d .b => ERR Path '.b' does not exist
+        JSON.GET d FORMAT => 18446744073709551615
+        "#,
+    );
+    let reply = tester.run("JSON.RESP d").to_short_text();
+    assert_eq!(reply, "[{ a [[ 1 2.5 true nil s] o [{] FORMAT 18446744073709551615]");
+    assert_eq!(tester.run("JSON.RESP missing $"), tester.run("GET missing"));
+    for format in ["STRING", "EXPAND", "EXPAND1", "other"] {
+        assert!(
+            tester
+                .run(&format!("JSON.GET d FORMAT {format} $"))
+                .to_short_text()
+                .contains("FORMAT is not supported")
+        );
+    }
+    tester.run(&format!(r#"JSON.SET long $ ["{}"]"#, "x".repeat(4 << 20)));
+    assert!(
+        tester
+            .run(&format!("JSON.RESP long $[{}0]", "0,".repeat(40)))
+            .to_short_text()
+            .contains("could take more")
+    );
+}
+
+#[test]
 fn values_within_each_other_and_repeated_ones_change_once_each() {
     check(
         r#"

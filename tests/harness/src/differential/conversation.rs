@@ -84,6 +84,7 @@ const DOCUMENTS: &[&str] = &[
     "JSON.ARRLEN h $..a",
     "JSON.OBJKEYS h",
     "JSON.OBJLEN h",
+    "JSON.RESP h $..a|.",
     "JSON.STRLEN h $..s",
     "FT.CREATE i|j ON JSON|HASH SCHEMA $..n|m1 AS n|n NUMERIC",
     "FT.CREATE i|i ON JSON SCHEMA $..n AS n|n NUMERIC",
