@@ -6,7 +6,6 @@ use std::collections::BinaryHeap;
 use std::ops::Range;
 
 use foldhash::{HashMap, HashSet};
-use holdfast_commands::results::check_memory;
 use holdfast_json::Budget;
 use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
@@ -17,14 +16,13 @@ use crate::document::{Document, Value};
 use crate::moment::{Moment, Stop};
 use crate::options::{SearchOptions, shown};
 use crate::query::{Evaluator, Query, Words};
+use crate::row_memory::RowMemory;
 use crate::schema::{Field, Kind, Schema};
 use crate::words::words_with_spans;
 
 const FRAGMENTS_MAX: usize = 1024;
 /// The maximum size of a tag or a separator. It is limited because a tag is repeated for each marked word.
 const MARK_BYTES_MAX: usize = 1024;
-/// The excerpts of one document may take this many bytes without a check of the free memory.
-const UNCHECKED_BYTES: usize = 1 << 20;
 
 /// What HIGHLIGHT puts around a word.
 #[derive(Clone, Copy)]
@@ -143,11 +141,13 @@ impl<'a> Excerpts<'a> {
         query: &Query,
         moment: &Moment<'m>,
         data: &LockedSlots<'_>,
+        memory: &RowMemory<'_>,
         document: &Document,
     ) -> Result<HashMap<&'m [u8], Vec<u8>>, Stop> {
         let evaluator = moment.evaluator;
         let mut excerpts = HashMap::default();
         let mut bytes = 0;
+        let reserve = |bytes| memory.set(bytes).and_then(|()| memory.check_machine(data));
         for (number, (style, field)) in self.styles.iter().zip(&evaluator.schema.fields).enumerate() {
             if !matches!(field.kind, Kind::Text { .. }) || style.tags.is_none() && style.summary.is_none() {
                 continue;
@@ -158,22 +158,19 @@ impl<'a> Excerpts<'a> {
             };
             let sought = found_words(&evaluator.sought_words(&query.condition), number, document, evaluator);
             // A text of single letters has one word in every two bytes.
-            reserve(data, bytes + text.len() / 2 * size_of::<Word>())?;
+            let scratch_bytes = text.len() + text.len() / 2 * size_of::<Word>();
+            reserve(bytes + scratch_bytes)?;
             let words =
                 words_with_spans(&text).map(|(word, span)| Word { span, is_sought: sought.contains(&*word) });
             let words = Vec::from_iter(words);
             let bytes_max = style.bytes_max(&text, &words);
             evaluator.work.afford(bytes_max, 1)?;
             bytes += bytes_max;
-            reserve(data, bytes)?;
+            reserve(bytes + scratch_bytes)?;
             excerpts.insert(field.source.as_bytes(), style.apply(&text, &words));
         }
         Ok(excerpts)
     }
-}
-
-fn reserve(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
-    if bytes > UNCHECKED_BYTES { check_memory(data, bytes) } else { Ok(()) }
 }
 
 /// Copies the text of a field, and deducts the cost of dividing it into words from the budget. Returns `None`

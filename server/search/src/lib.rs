@@ -29,6 +29,12 @@ mod sources;
 mod document;
 /// The language of queries.
 mod query;
+/// Replies that describe something.
+mod item;
+/// Describes a parsed query.
+mod outline;
+/// Measures the stages of a search.
+mod profiler;
 /// One index.
 mod index;
 /// Values in replies.
@@ -63,6 +69,8 @@ mod aggregate;
 mod estimate;
 /// FT.CREATE, FT.ALTER, FT.DROPINDEX and aliases.
 mod administration;
+/// FT.EXPLAIN, FT.EXPLAINCLI and FT.PROFILE.
+mod explain;
 /// FT.INFO and FT._LIST.
 mod info;
 
@@ -71,6 +79,7 @@ pub use aggregate::{aggregate, check_aggregation, cursor, hybrid};
 pub use context::{SearchContext, SearchHandler};
 pub use cursors::Origin;
 pub use deadline::Deadline;
+pub use explain::{explain, explaincli, profile};
 pub use indexes::{IndexStatus, Indexes};
 pub use info::{info, list};
 pub use query::Limit;

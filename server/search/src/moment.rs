@@ -89,6 +89,11 @@ impl<'m> Moment<'m> {
         })
     }
 
+    /// The number of documents that meet the condition. A nearest-neighbour query returns only some of them.
+    pub fn count(&self) -> usize {
+        self.numbers.len() as usize
+    }
+
     pub fn score(&self, document: &Document) -> f64 {
         self.evaluator.score(self.query, document, self.statistics)
     }

@@ -16,6 +16,7 @@ use crate::document::Document;
 use crate::excerpts::Excerpts;
 use crate::moment::{DOCUMENT_STEPS, KEY_STEPS, Moment, Stop, first_of};
 use crate::options::{SearchOptions, shown};
+use crate::profiler::Profiler;
 use crate::property::{PROPERTIES_MAX, Property};
 use crate::query::{Query, Settings};
 use crate::row_memory::RowMemory;
@@ -52,8 +53,25 @@ struct Request<'a> {
 /// FT.SEARCH index query [options]
 pub fn search(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let arguments = context.call.arguments;
-    let schema = context.schema(arguments[1])?.ok_or_else(|| no_such_index(arguments[1]))?;
-    let request = Request::parse(arguments[2], OptionReader::new(&arguments[3..]), &schema)?;
+    run_search(context, arguments[2], OptionReader::new(&arguments[3..]), &mut Profiler::default())
+}
+
+/// Checks the query and the options of a search, and returns the query.
+pub(crate) fn parse_search(text: &[u8], options: OptionReader<'_>, schema: &Schema) -> CommandResult<Query> {
+    Request::parse(text, options, schema).map(|request| request.query)
+}
+
+/// Searches the index that the command names in its first argument, and writes the reply.
+pub(crate) fn run_search(
+    context: &mut SearchContext<'_, '_, '_>,
+    text: &[u8],
+    options: OptionReader<'_>,
+    profiler: &mut Profiler,
+) -> CommandResult {
+    let index = context.call.arguments[1];
+    let schema = context.schema(index)?.ok_or_else(|| no_such_index(index))?;
+    let request = Request::parse(text, options, &schema)?;
+    profiler.end_parsing();
     let wanted = match (request.page.is_empty(), &request.order) {
         (true, _) => 0,
         (false, None) => request.page.end,
@@ -61,12 +79,17 @@ pub fn search(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     };
     let memory = RowMemory::new(context.indexes, context.free_bytes);
     context.at_one_moment(&schema, &request.query, wanted, |moment, DataContext { data, reply, .. }| {
+        profiler.end_stage("Index", moment.count());
         let (total, page) = request.page(moment, data, &memory)?;
+        profiler.end_stage("Sorter", page.len());
         let elements = 1 + usize::from(request.has_scores) + usize::from(request.has_contents);
         write_results(reply, [total, page.len(), elements * page.len()], |reply| {
-            page.iter().try_for_each(|document| request.write(moment, data, reply, document))
-        })
-    })
+            page.iter().try_for_each(|document| request.write(moment, data, &memory, reply, document))
+        })?;
+        profiler.end_stage("Loader", page.len());
+        Ok(())
+    })?;
+    profiler.note_query(&request.query, &schema)
 }
 
 impl<'a> Request<'a> {
@@ -198,6 +221,7 @@ impl<'a> Request<'a> {
         &self,
         moment: &Moment<'_>,
         data: &LockedSlots<'_>,
+        memory: &RowMemory<'_>,
         reply: &mut ReplyWriter<'_>,
         document: &Document,
     ) -> Result<(), Stop> {
@@ -214,7 +238,7 @@ impl<'a> Request<'a> {
         }
         if self.has_contents {
             label(reply, "extra_attributes");
-            let excerpts = self.excerpts.of(&self.query, moment, data, document)?;
+            let excerpts = self.excerpts.of(&self.query, moment, data, memory, document)?;
             moment.read(data, document, |value| {
                 self.write_contents(moment, reply, document, value, &excerpts)
             })??;

@@ -111,6 +111,8 @@ fn a_user_finds_no_key_that_it_could_not_read() {
             "FT.SEARCH store *",
             "FT.AGGREGATE shop *",
             "FT.INFO shop",
+            "FT.EXPLAIN shop *",
+            "FT.PROFILE shop SEARCH QUERY *",
             "FT.DROPINDEX shop",
             "FT.ALIASDEL store",
         ];

@@ -96,3 +96,51 @@ fn the_words_of_a_query_are_highlighted_and_the_texts_around_them_are_summarized
     );
     check(&mut client, &dialogue);
 }
+
+#[test]
+fn a_plan_shows_how_the_query_was_understood_and_a_profile_shows_its_stages() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let mut client = node.client();
+    let dialogue = r#"
+        FT.CREATE i SCHEMA t TEXT u TEXT kind TAG n NUMERIC v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2
+        HSET a t teas kind cup n 1 => 3
+        HSET b t tea n 2 => 2
+        FT.EXPLAINCLI i * => <WILDCARD>
+        FT.EXPLAIN i *=>[KNN·2·@v·ab] DIALECT 2 => K=2 nearest vectors in @v
+        FT.EXPLAIN i ( => Syntax error
+        FT.EXPLAIN other * => no such index
+        FT.PROFILE i SEARCH QUERY tea NOCONTENT LIMIT 0 1 => 2 a Shards Total profile time
+        FT.PROFILE i SEARCH QUERY tea => Type UNION Estimated number of matches 2 Child iterators Type TEXT Term tea
+        FT.PROFILE i SEARCH QUERY tea LIMIT 0 1 => Results processed 2 Type Sorter
+        FT.PROFILE i SEARCH LIMITED QUERY x|y|z => The number of iterators in the union is 3
+        FT.PROFILE i AGGREGATE QUERY * FILTER @n>1 => 1 n 2 Shards
+        FT.PROFILE i AGGREGATE QUERY * FILTER @n>1 => Results processed 2 Type Filter
+        FT.PROFILE i SEARCH LIMITED QUERY => needs QUERY
+        FT.PROFILE i OTHER QUERY * => needs SEARCH or AGGREGATE
+        FT.PROFILE other SEARCH QUERY * => = other: no such index"#;
+    check(&mut client, dialogue);
+    let query = r#"teas -@t:"green leaf" (@kind:{cu*} | @n:[(1 +inf])=>{$weight: 2}"#;
+    let plan = "\
+INTERSECT {
+  UNION {
+    teas
+    +tea(expanded)
+  }
+  NOT{
+    @t:EXACT {
+      @t:green
+      @t:leaf
+    }
+  }
+  UNION {
+    TAG:@kind {
+      PREFIX{cu*}
+    }
+    NUMERIC {1.000000 < @n <= inf}
+  } => { $weight: 2; }
+}
+";
+    assert_eq!(client.call(&["FT.EXPLAIN", "i", query, "DIALECT", "2"]).flat(), plan);
+    assert!(client.call(&["FT.EXPLAIN", "i", &"x ".repeat(20_000)]).flat().contains("Use fewer conditions"));
+    check(&mut client, "HELLO 3 => proto\nFT.PROFILE i SEARCH QUERY @n:[5·6] => Results attributes");
+}

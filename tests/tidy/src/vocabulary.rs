@@ -14,7 +14,10 @@ const TEMPLATES: [&str; 5] = [
 
 /// Commands that no conversation has, and why.
 const EXCUSED: [(&str, &str); 10] = [
-    ("FT.CURSOR FT.HYBRID FT.INFO", "cursors, times and the numbers of documents differ from node to node"),
+    (
+        "FT.CURSOR FT.HYBRID FT.INFO FT.PROFILE",
+        "cursors, times and the numbers of documents differ from node to node",
+    ),
     ("QUIT SHUTDOWN MONITOR PSYNC SYNC REPLCONF", "the connection ends, or answers no more requests"),
     ("FAILOVER REPLICAOF SLAVEOF ROLE", "they change or show the layout, in which the servers differ"),
     ("ASKING CLUSTER CLUSTERSCAN READONLY READWRITE RESTORE-ASKING", "only a sharded cluster has them"),

@@ -16,6 +16,7 @@ use crate::context::{SearchContext, no_such_index};
 use crate::document::Document;
 use crate::moment::{DOCUMENT_STEPS, Moment, Stop, first_of};
 use crate::options::{SearchOptions, shown, unsupported};
+use crate::profiler::Profiler;
 use crate::property::Property;
 use crate::query::{Condition, Probe, Query, Settings};
 use crate::row_memory::RowMemory;
@@ -83,7 +84,7 @@ pub fn hybrid(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         load(&request.plan, text, call.data, &memory, found.len(), found.into_iter())
     })?;
     let total = rows.len();
-    let mut rows = run_steps(context, request.plan, rows, total, &memory)?;
+    let mut rows = run_steps(context, request.plan, rows, total, &memory, &mut Profiler::default())?;
     let reply = &mut context.call.reply;
     reply.map(4);
     reply.simple("total_results");

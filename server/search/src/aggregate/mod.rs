@@ -30,6 +30,7 @@ use holdfast_storage::types::deferred_free::free_later;
 use crate::context::{SearchContext, no_such_index};
 use crate::cursors::Cursor;
 use crate::options::{SearchOptions, refused_in_known_words, unsupported};
+use crate::profiler::Profiler;
 use crate::row_memory::{RowMemory, share_of_maxmemory};
 use crate::schema::Schema;
 pub use hybrid::hybrid;
@@ -43,8 +44,20 @@ const SMALL_CURSOR_BYTES: u64 = 64 << 10;
 /// FT.AGGREGATE index query [steps and options]
 pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let arguments = context.call.arguments;
-    let schema = context.schema(arguments[1])?.ok_or_else(|| no_such_index(arguments[1]))?;
-    let plan = Plan::parse(arguments[2], OptionReader::new(&arguments[3..]), &schema)?;
+    run_aggregation(context, arguments[2], OptionReader::new(&arguments[3..]), &mut Profiler::default())
+}
+
+/// Aggregates over the index that the command names in its first argument, and writes the reply.
+pub(crate) fn run_aggregation(
+    context: &mut SearchContext<'_, '_, '_>,
+    text: &[u8],
+    options: OptionReader<'_>,
+    profiler: &mut Profiler,
+) -> CommandResult {
+    let index = context.call.arguments[1];
+    let schema = context.schema(index)?.ok_or_else(|| no_such_index(index))?;
+    let plan = Plan::parse(text, options, &schema)?;
+    profiler.end_parsing();
     let wanted = match plan.steps.first() {
         Some(Step::Limit(skipped, kept)) => skipped.saturating_add(*kept),
         _ => usize::MAX,
@@ -55,8 +68,10 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         let found = matches.take(wanted).map(|document| (document, Scores::default()));
         Ok((total, load(&plan, moment, call.data, &memory, total.min(wanted), found)?))
     })?;
+    profiler.note_query(&plan.query, &schema)?;
+    profiler.end_stage("Index", rows.len());
     let with_cursor = plan.cursor;
-    let mut rows = run_steps(context, plan, rows, total, &memory)?;
+    let mut rows = run_steps(context, plan, rows, total, &memory, profiler)?;
     let reply = &mut context.call.reply;
     let Some(WithCursor { count, idle_ms }) = with_cursor else {
         rows.write(reply, rows.rows.len());

@@ -11,6 +11,7 @@ use crate::cell::Cell;
 use crate::context::SearchContext;
 use crate::document::{Document, Value};
 use crate::moment::{KEY_STEPS, Moment, Stop};
+use crate::profiler::Profiler;
 use crate::query::{Condition, Evaluator, Pattern, Words};
 use crate::row_memory::RowMemory;
 use crate::rows::{Row, Rows};
@@ -72,10 +73,12 @@ pub(super) fn run_steps(
     mut rows: Vec<Row>,
     mut total: usize,
     memory: &RowMemory<'_>,
+    profiler: &mut Profiler,
 ) -> CommandResult<Rows> {
     let budget = Budget { work: &context.budget(memory.used_bytes()), memory };
     for step in &plan.steps {
         rows = step.run(rows, plan.width, &budget, context.call.rng)?;
+        profiler.end_stage(step.name(), rows.len());
         if matches!(step, Step::Filter(_) | Step::Group(..)) {
             total = rows.len();
         }

@@ -36,6 +36,17 @@ fn evaluate(expression: &Expression, row: &Row, budget: &Budget<'_>) -> CommandR
 }
 
 impl Step {
+    /// The name by which FT.PROFILE calls the step.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Apply(..) => "Projector",
+            Self::Filter(_) => "Filter",
+            Self::Group(..) => "Grouper",
+            Self::Sort(_) => "Sorter",
+            Self::Limit(..) => "Pager/Limiter",
+        }
+    }
+
     /// Runs this step on `rows`. Rows that the step creates get `width` cells.
     pub fn run(
         &self,
