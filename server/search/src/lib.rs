@@ -69,6 +69,8 @@ mod aggregate;
 mod estimate;
 /// FT.CREATE, FT.ALTER, FT.DROPINDEX and aliases.
 mod administration;
+/// FT.TAGVALS.
+mod tag_values;
 /// FT.EXPLAIN, FT.EXPLAINCLI and FT.PROFILE.
 mod explain;
 /// FT.INFO and FT._LIST.
@@ -84,6 +86,7 @@ pub use indexes::{IndexStatus, Indexes};
 pub use info::{info, list};
 pub use query::Limit;
 pub use search::search;
+pub use tag_values::tagvals;
 
 #[cfg(test)]
 mod tests;

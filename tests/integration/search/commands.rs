@@ -69,6 +69,7 @@ fn what_has_expired_is_not_found_before_it_is_deleted() {
         &mut client,
         "FT.SEARCH shop -@kind:{cup} RETURN 2 kind price => = 1 item:2 price 2\nFT.INFO shop => num_docs 2",
     );
+    check(&mut client, "FT.TAGVALS shop kind => = cup");
     let cups = "FT.SEARCH shop @kind:{cup} LIMIT 0 0";
     check(&mut client, &format!("HSETEX item:3 EX 1000 FIELDS 1 price unknown => 1\n{cups} => = 0"));
     check(&mut client, "HPEXPIRE item:3 1 FIELDS 1 price => 1");
@@ -111,6 +112,7 @@ fn a_user_finds_no_key_that_it_could_not_read() {
             "FT.SEARCH store *",
             "FT.AGGREGATE shop *",
             "FT.INFO shop",
+            "FT.TAGVALS shop kind",
             "FT.EXPLAIN shop *",
             "FT.PROFILE shop SEARCH QUERY *",
             "FT.DROPINDEX shop",

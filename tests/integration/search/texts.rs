@@ -144,3 +144,18 @@ INTERSECT {
     assert!(client.call(&["FT.EXPLAIN", "i", &"x ".repeat(20_000)]).flat().contains("Use fewer conditions"));
     check(&mut client, "HELLO 3 => proto\nFT.PROFILE i SEARCH QUERY @n:[5·6] => Results attributes");
 }
+
+#[test]
+fn the_tags_of_a_field_are_listed_once_each() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let dialogue = "
+        FT.CREATE i SCHEMA kind TAG t TEXT
+        HSET a kind Tea,cup => 1
+        HSET b kind tea,pot => 1
+        FT.TAGVALS i kind => = cup pot tea
+        DEL a => 1
+        FT.TAGVALS i kind => = pot tea
+        FT.TAGVALS i t => Not a tag field
+        FT.TAGVALS i other => No such field";
+    check(&mut node.client(), dialogue);
+}

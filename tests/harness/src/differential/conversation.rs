@@ -94,6 +94,7 @@ const DOCUMENTS: &[&str] = &[
     "FT.ALIASADD k|k i|j",
     "FT.ALIASDEL k|k",
     "FT._LIST",
+    "FT.TAGVALS i|j|k n|n",
     "FT.EXPLAIN i|j|k @n>1|-@n<3 DIALECT 2",
     "FT.EXPLAINCLI i|j|k @n>1|-@n<3 DIALECT 2",
     "FT.AGGREGATE i|j|k @n>0|@n<3 GROUPBY 0 REDUCE COUNT 0 DIALECT 2",
