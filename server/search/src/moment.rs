@@ -7,7 +7,7 @@
 //!
 //! An attempt goes through three states: [`Collected`], [`Settled`] and [`Moment`].
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::sync::Arc;
 
 use holdfast_commands::context::{CommandResult, DataContext};
@@ -23,7 +23,7 @@ use crate::context::SearchContext;
 use crate::document::Document;
 use crate::index::{Candidates, Finder, Index, Shared, Watch};
 use crate::indexes::Indexes;
-use crate::query::{Evaluator, Limit, Query, Statistics, Work};
+use crate::query::{Evaluator, Limit, Query, Scorer, Statistics, Work};
 use crate::schema::Schema;
 use crate::shortlist::Shortlist;
 
@@ -54,6 +54,8 @@ pub(crate) struct Moment<'m> {
     numbers: RoaringBitmap,
     statistics: Statistics,
     shortlist: RefCell<Option<Shortlist>>,
+    /// The highest score of any match, for [`Scorer::Bm25StdNorm`].
+    best_score: OnceCell<f64>,
 }
 
 impl<'m> Moment<'m> {
@@ -95,7 +97,15 @@ impl<'m> Moment<'m> {
     }
 
     pub fn score(&self, document: &Document) -> f64 {
-        self.evaluator.score(self.query, document, self.statistics)
+        let score = |document| self.evaluator.score(self.query, document, self.statistics);
+        if self.query.scorer != Scorer::Bm25StdNorm {
+            return score(document);
+        }
+        let best = *self.best_score.get_or_init(|| {
+            let matches = self.table.documents(self.numbers.iter()).map(|(_, document)| document);
+            matches.take_while(|_| self.evaluator.work.spend(DOCUMENT_STEPS)).map(score).fold(0.0, f64::max)
+        });
+        if best > 0.0 { score(document) / best } else { 0.0 }
     }
 
     /// Calls `read` with the value that the document's key had at the point in time of the search.
@@ -213,7 +223,8 @@ impl<'q> Collected<'q> {
         let Candidates { numbers, unchecked } = &mut self.candidates;
         let doubtful = index.settle(numbers, &self.watch, now_ms);
         let are_all_matches = unchecked.is_empty() && doubtful.is_empty() && self.query.nearest.is_none();
-        let needed = if are_all_matches { wanted } else { usize::MAX };
+        let compares_scores = self.query.scorer == Scorer::Bm25StdNorm;
+        let needed = if are_all_matches && !compares_scores { wanted } else { usize::MAX };
         // If the budget is used up, the attempt ends without reading the table.
         let needed = if budget.spend(needed.min(numbers.len() as usize)) { needed } else { 0 };
         Settled {
@@ -236,7 +247,15 @@ impl<'q> Collected<'q> {
             None => (None, settled.statistics),
         };
         let shortlist = RefCell::new(shortlist);
-        Moment { evaluator, query: self.query, table: &settled.table, numbers, statistics, shortlist }
+        Moment {
+            evaluator,
+            query: self.query,
+            table: &settled.table,
+            numbers,
+            statistics,
+            shortlist,
+            best_score: OnceCell::new(),
+        }
     }
 
     /// Keeps the matches of an attempt that has failed, as the candidates of the next attempt.

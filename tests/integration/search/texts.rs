@@ -40,6 +40,7 @@ fn each_scorer_has_its_own_formula() {
         FT.SEARCH i quick NOCONTENT WITHSCORES => 2 i2 0.229
         FT.SEARCH i quick NOCONTENT WITHSCORES SCORER BM25STD.TANH => 2 i2 0.057
         FT.SEARCH i quick NOCONTENT WITHSCORES SCORER BM25STD.TANH BM25STD_TANH_FACTOR 1 => 2 i2 0.225
+        FT.SEARCH i quick NOCONTENT WITHSCORES SCORER BM25STD.NORM => 2 i2 1 i1 0.92
         FT.SEARCH i quick BM25STD_TANH_FACTOR 1 => needs SCORER BM25STD.TANH
         FT.SEARCH i quick NOCONTENT WITHSCORES SCORER TFIDF => = 2 i1 1 i2 1
         FT.SEARCH i quick NOCONTENT WITHSCORES SCORER TFIDF.DOCNORM => 2 i1 0.14285714285714285
@@ -56,6 +57,8 @@ fn each_scorer_has_its_own_formula() {
         HSET j1 t tea kind old => 2
         HSET j2 t tea kind new => 2
         FT.AGGREGATE j * SCORER TFIDF ADDSCORES => = 2 __score 0.2 __score 0.2
+        EVAL for·i=1,5000·do·redis.call('HSET','in'..i,'t','x')·end·return·1 0 => 1
+        FT.AGGREGATE i x SCORER BM25STD.NORM ADDSCORES LIMIT 0 1 => = 5000 __score 1
         FT.SEARCH j tea·~@kind:{new} NOCONTENT => = 2 j2 j1
         FT.SEARCH j @kind:{old}|@kind:{new}=>{$weight:3} NOCONTENT WITHSCORES DIALECT 2 => = 2 j2 3 j1 0";
     check(&mut node.client(), dialogue);

@@ -17,4 +17,4 @@ pub use evaluate::Limit;
 pub(crate) use evaluate::{Evaluator, Statistics, Work};
 pub(crate) use nearest::ordered;
 pub(crate) use parse::Settings;
-pub(crate) use syntax::{Condition, Pattern, Probe, Query, Words};
+pub(crate) use syntax::{Condition, Pattern, Probe, Query, Scorer, Words};

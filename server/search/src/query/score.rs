@@ -27,7 +27,8 @@ struct Scoring<'s> {
 }
 
 impl Evaluator<'_> {
-    /// The score of a document that matches the query.
+    /// The score of a document that matches the query. For BM25STD.NORM, the caller must still divide it by
+    /// the highest score.
     pub fn score(self, query: &Query, document: &Document, all: Statistics) -> f64 {
         let Query { condition, scorer, .. } = query;
         let scoring = Scoring { evaluator: self, scorer: *scorer, document, all };
@@ -36,7 +37,7 @@ impl Evaluator<'_> {
         };
         let divided = |divisor: f64| if divisor > 0.0 { sum() / divisor } else { sum() };
         match scorer {
-            Scorer::Bm25Std | Scorer::DisMax => sum(),
+            Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::DisMax => sum(),
             Scorer::Bm25StdTanh { factor } => (sum() / factor).tanh(),
             Scorer::Bm25 => divided(scoring.spread(condition)),
             Scorer::TfIdf => divided(scoring.highest_frequency() * scoring.spread(condition)),
@@ -98,7 +99,7 @@ impl<'s> Scoring<'s> {
         };
         match self.scorer {
             // Okapi BM25 (Robertson and Zaragoza, 2009), with the constants of the search module.
-            Scorer::Bm25Std | Scorer::Bm25StdTanh { .. } => {
+            Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh { .. } => {
                 const K1: f64 = 1.2;
                 const B: f64 = 0.75;
                 let rarity = (1.0 + (documents - with_words + 0.5) / (with_words + 0.5)).ln();

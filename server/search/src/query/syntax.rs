@@ -29,6 +29,8 @@ pub(crate) enum Scorer {
     Bm25Std,
     /// BM25STD, mapped to the range from 0 to 1 by `tanh(score / factor)`.
     Bm25StdTanh { factor: f64 },
+    /// BM25STD, divided by the highest score of any match.
+    Bm25StdNorm,
     /// The search module's older variant of BM25.
     Bm25,
     /// TF-IDF, relative to the document's most frequent word.
@@ -45,9 +47,10 @@ pub(crate) enum Scorer {
 
 impl Scorer {
     /// Each scorer with its name.
-    pub const ALL: [(&str, Self); 8] = [
+    pub const ALL: [(&str, Self); 9] = [
         ("BM25STD", Self::Bm25Std),
         ("BM25STD.TANH", Self::Bm25StdTanh { factor: 4.0 }),
+        ("BM25STD.NORM", Self::Bm25StdNorm),
         ("BM25", Self::Bm25),
         ("TFIDF", Self::TfIdf),
         ("TFIDF.DOCNORM", Self::TfIdfDocNorm),
@@ -69,7 +72,11 @@ impl Query {
         match self.scorer {
             Scorer::TfIdf | Scorer::TfIdfDocNorm => true,
             Scorer::DocScore | Scorer::Hamming => false,
-            Scorer::Bm25Std | Scorer::Bm25StdTanh { .. } | Scorer::Bm25 | Scorer::DisMax => self.is_scored,
+            Scorer::Bm25Std
+            | Scorer::Bm25StdNorm
+            | Scorer::Bm25StdTanh { .. }
+            | Scorer::Bm25
+            | Scorer::DisMax => self.is_scored,
         }
     }
 }
