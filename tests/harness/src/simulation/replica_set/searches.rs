@@ -3,7 +3,7 @@
 //! request, and not newer than what was sent before the reply.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use fastrand::Rng;
@@ -41,6 +41,22 @@ fn words(text: &str) -> Vec<String> {
     text.split(' ').map(str::to_owned).collect()
 }
 
+/// The form of a search that is an FT.HYBRID.
+const HYBRID: u8 = 4;
+
+/// The text of a search's reply. The reply to FT.HYBRID ends with its duration, which is left out.
+fn text_of(reply: &Reply) -> String {
+    reply.flat().split("warnings").next().unwrap_or_default().trim_end().to_owned()
+}
+
+/// The reply to an FT.HYBRID whose text search finds `found`, and whose vector search finds the two documents
+/// with the least `n`.
+fn hybrid_reply(found: impl Iterator<Item = u64>, documents: &Documents) -> String {
+    let nearest = BTreeSet::from_iter(documents.by_key.values().map(|it| it.n)).into_iter().take(2);
+    let all = BTreeSet::from_iter(found.chain(nearest));
+    format!("total_results {} results", all.len()) + &String::from_iter(all.iter().map(|n| format!(" n {n}")))
+}
+
 /// A search, and how to answer it without an index.
 struct Search {
     condition: Condition,
@@ -49,10 +65,15 @@ struct Search {
 
 impl Search {
     fn pick(rng: &mut Rng) -> Self {
-        Self { condition: CONDITIONS[rng.usize(..CONDITIONS.len())], form: rng.u8(..4) }
+        Self { condition: CONDITIONS[rng.usize(..CONDITIONS.len())], form: rng.u8(..=HYBRID) }
     }
 
     fn command(&self) -> Vec<String> {
+        if self.form == HYBRID {
+            let options = "VSIM @v $v KNN 2 K 2 LOAD 1 @n SORTBY 2 @n ASC PARAMS 2 v \0\0\0\0";
+            return [words("FT.HYBRID documents SEARCH"), vec![self.condition.0.to_owned()], words(options)]
+                .concat();
+        }
         let (verb, nearest, options) = match self.form {
             0 => ("FT.SEARCH", "", "SORTBY n NOCONTENT"),
             1 => ("FT.SEARCH", "", "SORTBY n RETURN 1 n"),
@@ -65,6 +86,9 @@ impl Search {
 
     fn reply(&self, documents: &Documents) -> String {
         let mut found = Vec::from_iter(documents.iter().filter(|(_, it)| self.condition.1(it)));
+        if self.form == HYBRID {
+            return hybrid_reply(found.iter().map(|(_, it)| it.n), documents);
+        }
         found.sort_by_key(|(_, it)| it.n);
         found.truncate(if self.form == 3 { 2 } else { usize::MAX });
         let shown = found.iter().map(|(key, Document { n, .. })| match self.form {
@@ -178,7 +202,7 @@ impl Searches {
         let Reply::Array(replies) = client.call(&["EXEC"]).await? else { return Ok(()) };
         let expected = search.map_or("OK".to_owned(), |search| search.reply(&documents));
         if replies.iter().any(|it| matches!(it, Reply::Error(_)))
-            || replies[replies.len() - 1].flat() != expected
+            || text_of(&replies[replies.len() - 1]) != expected
         {
             return Err(
                 client.find(Finding::Search, format!("step {}: {replies:?}, not {expected}", done + 1))
@@ -199,7 +223,7 @@ impl Searches {
         client.pause().await;
         client.pause().await;
         let (oldest @ 1.., search) = (self.shown.get(), Search::pick(&mut client.rng)) else { return Ok(()) };
-        let (reply, steps) = (call(client, &search.command()).await?.flat(), self.steps.borrow());
+        let (reply, steps) = (text_of(&call(client, &search.command()).await?), self.steps.borrow());
         let Some(step) = (oldest..=steps.len()).find(|step| search.reply(&steps[step - 1].1) == reply) else {
             let (command, expected) = (search.command(), search.reply(&steps[oldest - 1].1));
             return Err(client
