@@ -97,3 +97,16 @@ pub fn node_modules_with(name: &str, target_tmp: &str, packages: &[&str]) -> Res
     })?;
     Ok(modules)
 }
+
+/// Puts the files that a git repository has at `tag` into the folder `sources` in `place`.
+///
+/// # Errors
+/// When the repository cannot be reached; the text says why.
+pub fn sources_from_git(place: &Path, repository: &str, tag: &str) -> Result<(), String> {
+    install_once(place, || {
+        // An aborted clone may have left the folder behind.
+        _ = std::fs::remove_dir_all(place.join("sources"));
+        let clone = ["clone", "--quiet", "--depth", "1", "--branch", tag, repository];
+        run(Command::new("git").env("GIT_TERMINAL_PROMPT", "0").args(clone).arg(place.join("sources")))
+    })
+}

@@ -11,7 +11,7 @@ use holdfast_test_support::needs::cannot_run;
 
 use super::{SUITE, wait_for_search};
 
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/documents");
+pub(super) const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/documents");
 const PYTHON_PACKAGES: &str = "redis==8.2.1 redisvl==0.30.0 redis-om==1.2.0 fakeredis[json]==2.42.1 langgraph==1.3.6 \
     langgraph-checkpoint-redis==0.5.2 langgraph-checkpoint-conformance==0.0.2 pytest==9.2.0 pytest-asyncio==1.5.0 \
     pytest-mock==3.17.0 pytest-timeout==2.4.0 email-validator==2.4.0 pybreaker==1.4.1 valkey==6.2.0";
@@ -22,16 +22,7 @@ const NODE_PACKAGES: &str = "redis@4.7.1 vitest@4.1.12 @langchain/core@1.5.1 @la
 type Suite = (&'static str, u32);
 
 const SHORT: [Suite; 2] = [("redis tests/test_json.py --protocol=3", 50), ("- checkpointer.py", 60)];
-const LONG: [Suite; 6] = [
-    ("redis tests/test_json.py --protocol=2", 50),
-    (
-        "redis tests/test_search.py --protocol=2 -k not·Vamana·and·not·Hybrid·and·not·TestConfig·and·not·timeout",
-        59,
-    ),
-    (
-        "redis tests/test_search.py --protocol=3 -k not·Vamana·and·not·Hybrid·and·not·TestConfig·and·not·timeout",
-        57,
-    ),
+const LONG: [Suite; 3] = [
     ("fakeredis test/test_stack -m real -k json", 202),
     ("redis-om tests_sync --ignore=tests_sync/test_cli_migrate.py", 280),
     (
@@ -52,12 +43,15 @@ fn replica_set(name: &str) -> ReplicaSet {
     set
 }
 
+/// The number of passed tests that the output of a suite reports.
+pub(super) fn passed_count(text: &str) -> Option<u32> {
+    text.rmatch_indices(" passed").find_map(|(at, _)| text[..at].rsplit([' ', '\n']).next()?.parse().ok())
+}
+
 /// Runs a suite. Returns its output if fewer tests pass than `least`.
 fn shortfall(command: &mut Command, least: u32) -> Option<String> {
     let text = text_of(&command.env("NO_COLOR", "1").output().unwrap());
-    let passed = text
-        .rmatch_indices(" passed")
-        .find_map(|(at, _)| text[..at].rsplit([' ', '\n']).next()?.parse().ok());
+    let passed = passed_count(&text);
     println!("{passed:?} of at least {least}: {:?}", command.get_args());
     (passed < Some(least)).then(|| format!("{command:?}: {passed:?} instead of {least}\n{text}"))
 }

@@ -2,6 +2,7 @@
 
 mod agent;
 mod aggregations;
+mod client_suites;
 mod commands;
 mod libraries;
 mod maintenance;
