@@ -104,6 +104,8 @@ fn describe_with(node: &Node, wanted: &[String], survey: &LazySurvey<'_>) -> Str
             wanted.iter().any(|word| match word.as_str() {
                 "default" => by_default,
                 "all" | "everything" => true,
+                // Redis's search module has sections of its own. Here, its fields are in `# Modules`.
+                "search" => name == "Modules",
                 word => name.eq_ignore_ascii_case(word),
             })
         };

@@ -192,6 +192,8 @@ fn aggregations_sort_group_and_load_as_in_the_search_module() {
         HSET a n 1 t Tea x John\·Doe => 3
         HSET b n 2 t tea => 2
         FT.AGGREGATE i * LIMIT 0 1 SORTBY 2 @n DESC => = 2 n 2
+        FT.AGGREGATE i * LIMIT 1 0 => must be 0
+        INFO search => search_number_of_indexes:1
         FT.AGGREGATE i * SORTBY 1 @n MAX 1 LIMIT 0 2 => = 2 n 1 n 2
         FT.AGGREGATE i * GROUPBY 1 @t REDUCE COUNT 0 AS c => = 1 t tea c 2
         FT.AGGREGATE i @n:[1·1] LOAD 1 @t => = 1 t Tea

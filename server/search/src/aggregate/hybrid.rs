@@ -281,7 +281,7 @@ impl<'a> Request<'a> {
         if !is_ranked && steps.sorts() {
             return Err(CommandError::err("NOSORT is not allowed with SORTBY"));
         }
-        steps.limit_by_default()?;
+        steps.limit_by_default();
         let mut plan = Plan::new(schema, without_vectors(settings.parse(text, schema)?)?);
         let combined = |scores: &Scores| Some(scores.combined);
         plan.score = Some(combined);

@@ -141,7 +141,10 @@ impl<'a> GivenSteps<'a> {
                 let fields = options.list("SORTBY")?;
                 Given::Sort(fields, options.takes("MAX").then(|| options.count("MAX")).transpose()?)
             }
-            b"LIMIT" => Given::Limit(options.count("LIMIT")?, options.count("LIMIT")?),
+            b"LIMIT" => match (options.count("LIMIT")?, options.count("LIMIT")?) {
+                (1.., 0) => return Err(CommandError::err("the offset of LIMIT must be 0 if its count is 0")),
+                (skipped, kept) => Given::Limit(skipped, kept),
+            },
             _ => return Ok(false),
         };
         if self.steps.len() == STEPS_MAX {
@@ -159,15 +162,11 @@ impl<'a> GivenSteps<'a> {
         self.steps.iter().any(|step| matches!(step, Given::Sort(..)))
     }
 
-    /// Applies the rules of FT.HYBRID for LIMIT: there is a default, and an empty page has no offset.
-    pub fn limit_by_default(&mut self) -> CommandResult {
-        if self.steps.iter().any(|step| matches!(step, Given::Limit(1.., 0))) {
-            return Err(CommandError::err("the offset of LIMIT must be 0 if its count is 0"));
-        }
+    /// Adds the default LIMIT of FT.HYBRID, unless the client has limited the number of rows.
+    pub fn limit_by_default(&mut self) {
         if !self.steps.iter().any(|step| matches!(step, Given::Limit(..) | Given::Sort(_, Some(1..)))) {
             self.steps.push(Given::Limit(0, DEFAULT_ROWS));
         }
-        Ok(())
     }
 }
 
