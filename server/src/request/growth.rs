@@ -174,6 +174,8 @@ struct Bench {
     _others: Vec<TestClient>,
     unrelated: usize,
     samples: BTreeSet<String>,
+    /// The number of search indexes that cover each hash and each document.
+    indexes: usize,
 }
 
 impl Bench {
@@ -186,7 +188,18 @@ impl Bench {
         };
         let client = node.client();
         let _others = (0..unrelated / 10).map(other).collect();
-        Self { node, client, _others, unrelated, samples: BTreeSet::new() }
+        Self { node, client, _others, unrelated, samples: BTreeSet::new(), indexes: 0 }
+    }
+
+    /// A node on which hashes and documents have an indexed text that grows with their size.
+    fn with_indexes(indexes: usize) -> Self {
+        let mut bench = Self { indexes, ..Self::new(10) };
+        for number in 0..indexes {
+            bench.set_up(&format!("FT.CREATE hashes{number} SCHEMA body TEXT m1 TAG"));
+            bench.set_up(&format!("FT.CREATE documents{number} ON JSON SCHEMA $.body TEXT $.text TAG"));
+        }
+        while bench.node.node.tend_indexes(&mut Default::default(), 1000) {}
+        bench
     }
 
     /// Runs a request, and returns its error, or the error of a command in its transaction.
@@ -239,6 +252,12 @@ impl Bench {
                 }
             };
             lines.lines().for_each(|line| self.set_up(line));
+            let body = each(&|number| format!("w{}", number % 10)).replace(' ', ",");
+            match kind {
+                "hash" if self.indexes > 0 => self.set_up(&format!("HSET {key} body {body}")),
+                "json" if self.indexes > 0 => self.set_up(&format!("JSON.SET {key} $.body \"{body}\"")),
+                _ => {}
+            }
         }
         key
     }
@@ -259,7 +278,8 @@ impl Bench {
         let known = maker.sources.len();
         let calls = Vec::from_iter((0..count).map(|_| maker.add_call()));
         self.set_up(&format!("SELECT {SAMPLES}"));
-        let sample = self.sample(type_for(case.spec), size);
+        let is_on_hash = self.indexes > 0 && case.spec.documentation.group == "generic";
+        let sample = self.sample(if is_on_hash { "hash" } else { type_for(case.spec) }, size);
         for key in &maker.sources[known..] {
             self.set_up(&format!("COPY {sample} {key} DB {}", case.database));
         }
@@ -364,8 +384,8 @@ impl Case {
         fits_mode && fits_dimension
     }
 
-    /// Fails if the cost grows too fast.
-    fn check(self, [small, large]: &mut [Bench; 2]) -> Result<(), String> {
+    /// Fails if the cost grows too fast. Only [`Dimension::Node`] needs a second, larger bench.
+    fn check(self, benches: &mut [Bench]) -> Result<(), String> {
         let declared = |what: &str| {
             self.spec.documentation.grows_with.iter().filter(|dimension| **dimension == what).count()
         };
@@ -379,9 +399,8 @@ impl Case {
         let allowed = TOLERANCE * TIMES.pow(power as u32) as f64;
         let mut least = [[f64::MAX; 2]; 2];
         for _ in 0..ATTEMPTS {
-            let first = small.cost(self, size)?;
-            let second = if self.dimension == Dimension::Node { &mut *large } else { &mut *small }
-                .cost(self, TIMES * size)?;
+            let first = benches[0].cost(self, size)?;
+            let second = benches[usize::from(self.dimension == Dimension::Node)].cost(self, TIMES * size)?;
             for (least, cost) in least.iter_mut().flatten().zip([first, second].concat()) {
                 *least = least.min(cost);
             }
@@ -428,4 +447,31 @@ fn no_command_costs_more_at_ten_times_the_size_than_its_row_declares() {
         faults.join("\n")
     );
     assert!(checked > 3000, "{checked}");
+}
+
+#[test]
+#[ignore = "it computes for some seconds"]
+fn no_update_costs_more_beside_ten_times_the_indexed_text() {
+    // The other generic commands, such as DEL and RENAME, change every field of their key.
+    let is_update = |spec: &&CommandSpec| match spec.documentation.group {
+        "hash" | "json" => spec.has(Flag::Write),
+        "generic" => spec.has(Flag::Write) && (spec.name.contains("expire") || spec.name == "persist"),
+        _ => false,
+    };
+    let mut checked = 0;
+    let mut faults = Vec::new();
+    for (indexes, modes) in [(1, &[Mode::Alone, Mode::Transaction, Mode::Script][..]), (8, &[Mode::Alone])] {
+        let mut benches = [Bench::with_indexes(indexes)];
+        for spec in CommandId::all().map(CommandId::spec).filter(is_update) {
+            let cases =
+                modes.iter().map(|&mode| Case { spec, dimension: Dimension::Value, mode, database: 0 });
+            faults.extend(cases.filter(|case| case.is_possible()).find_map(|case| {
+                checked += 1;
+                let fault = case.check(&mut benches).err()?;
+                Some(format!("{} under {indexes} indexes, {:?}: {fault}", spec.name, case.mode))
+            }));
+        }
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(checked > 100, "{checked}");
 }

@@ -45,12 +45,13 @@ const LEFT_OUT: [(&str, &str); 9] = [
 ];
 
 /// Widest forms that the documentation does not give. They replace the generated call of their command.
-const WRITTEN_OUT: [&str; 41] = [
+const WRITTEN_OUT: [&str; 42] = [
     "bitfield big INCRBY u8 0 1",
     "copy big new",
     "copy big {big}new",
     "flushall ASYNC",
     "flushall",
+    "ft.alter all SCHEMA ADD $.n AS nUNIQUE NUMERIC",
     "ft.create UNIQUE ON JSON PREFIX 1 {big}1 SCHEMA $.n NUMERIC",
     "ft.dropindex all DD",
     "georadius big 1 1 9000 KM STORE new",
@@ -139,6 +140,9 @@ const RANGES: [&str; 17] = [
     "del",
 ];
 
+/// In a generated call, this word stands for a value that the command stores.
+pub const VALUE: &str = "STORED";
+
 /// A command, or the body of a script.
 pub struct Call {
     pub text: String,
@@ -180,6 +184,7 @@ fn add_arguments(arguments: &[ArgumentSpec], words: &mut Vec<&str>) {
             ("key", _) => words.push("big"),
             (_, "count" | "stop" | "max" | "index" | "id") => words.push("MOST"),
             (_, "member" | "field" | "pivot") => words.push("MEMBER"),
+            ("string", "value") => words.push(VALUE),
             (_, "path") => words.push("$.*"),
             (_, "operation") => words.push("NOT"),
             (_, "seconds" | "milliseconds") => words.push("100000000"),
@@ -207,7 +212,7 @@ pub fn calls_for(kind: &str) -> Vec<Call> {
         texts.extend(written.map(|text| (*text).to_owned()));
         if texts.len() == known {
             add_arguments(spec.documentation.arguments, &mut words);
-            texts.push(words.join(" "));
+            texts.push(words.join(" ").replace(VALUE, "1"));
         }
     }
     let scripts = SCRIPTS
@@ -215,6 +220,18 @@ pub fn calls_for(kind: &str) -> Vec<Call> {
         .filter(|(own, _)| *own == kind)
         .map(|(_, text)| Call { text: (*text).to_owned(), is_script: true });
     texts.into_iter().map(|text| Call { text, is_script: false }).chain(scripts).collect()
+}
+
+/// The calls that store a [`VALUE`] in a hash or in a document.
+pub fn calls_that_store() -> Vec<Vec<&'static str>> {
+    let is_called =
+        |spec: &&CommandSpec| spec.has(Flag::Write) && ["hash", "json"].contains(&spec.documentation.group);
+    let calls = CommandId::all().map(CommandId::spec).filter(is_called).map(|spec| {
+        let mut words = vec![spec.name];
+        add_arguments(spec.documentation.arguments, &mut words);
+        words
+    });
+    calls.filter(|words| words.contains(&VALUE)).collect()
 }
 
 #[test]

@@ -5,6 +5,7 @@
 mod calls;
 mod bench;
 mod fragmented;
+mod indexed;
 mod tools;
 
 use holdfast_test_support::long_run::setting;
