@@ -17,6 +17,8 @@ const STEP_KEY: &str = "documents-step";
 const KEYS: u64 = 8;
 const CREATE: &str = "FT.CREATE documents ON JSON PREFIX 1 document: SCHEMA $.kind AS kind TAG $.n AS n NUMERIC \
                       $.notes AS notes TEXT $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
+/// Every document has a label from the start, but searches find it only after this command.
+const ALTER: &str = "FT.ALTER documents SCHEMA ADD $.label AS label TEXT";
 
 #[derive(Clone)]
 struct Document {
@@ -24,17 +26,27 @@ struct Document {
     /// No other document has the same. It is also the vector.
     n: u64,
     is_sold: bool,
+    /// The label is "rare" instead of "plain".
+    is_rare: bool,
 }
 
-type Documents = BTreeMap<String, Document>;
+#[derive(Clone, Default)]
+struct Documents {
+    by_key: BTreeMap<String, Document>,
+    /// Whether [`ALTER`] has run since the index was created.
+    are_labels_indexed: bool,
+}
+
 type Condition = (&'static str, fn(&Document) -> bool);
 
-const CONDITIONS: [Condition; 5] = [
+const CONDITIONS: [Condition; 7] = [
     ("*", |_| true),
     ("@kind:{tea}", |it| it.is_tea),
     ("-@kind:{tea} @n:[40 +inf]", |it| !it.is_tea && it.n >= 40),
     ("sold", |it| it.is_sold),
     ("@notes:sol* | @kind:{cup}", |it| it.is_sold || !it.is_tea),
+    ("rare", |it| it.is_rare),
+    ("-rare", |it| !it.is_rare),
 ];
 
 fn words(text: &str) -> Vec<String> {
@@ -85,7 +97,10 @@ impl Search {
     }
 
     fn reply(&self, documents: &Documents) -> String {
-        let mut found = Vec::from_iter(documents.iter().filter(|(_, it)| self.condition.1(it)));
+        let as_indexed =
+            |it: &Document| Document { is_rare: it.is_rare && documents.are_labels_indexed, ..it.clone() };
+        let mut found =
+            Vec::from_iter(documents.by_key.iter().filter(|(_, it)| self.condition.1(&as_indexed(it))));
         if self.form == HYBRID {
             return hybrid_reply(found.iter().map(|(_, it)| it.n), documents);
         }
@@ -103,12 +118,18 @@ impl Search {
 /// The commands of one step, and the documents after it.
 type Step = (Vec<Vec<String>>, Documents);
 
-fn next_step(rng: &mut Rng, number: u64, mut documents: Documents) -> Step {
+fn next_step(rng: &mut Rng, number: u64, before: Documents) -> Step {
+    let Documents { by_key: mut documents, mut are_labels_indexed } = before;
     let mut commands = match number {
         1 => vec![words(CREATE)],
         // With the same definition the index would stay as it is.
         _ if rng.u8(..15) == 0 => {
+            are_labels_indexed = false;
             vec![words("FT.DROPINDEX documents"), words(&format!("{CREATE} $.unused{number} TAG"))]
+        }
+        _ if !are_labels_indexed && rng.u8(..6) == 0 => {
+            are_labels_indexed = true;
+            vec![words(ALTER)]
         }
         _ => Vec::new(),
     };
@@ -118,8 +139,10 @@ fn next_step(rng: &mut Rng, number: u64, mut documents: Documents) -> Step {
         let members = format!(r#""kind":"{}","n":{n},"v":[{n}]"#, if is_tea { "tea" } else { "cup" });
         commands.push(words(&match (documents.get_mut(&key), rng.u8(..5)) {
             (None, _) => {
-                documents.insert(key.clone(), Document { is_tea, n, is_sold: false });
-                format!(r#"JSON.SET {key} $ {{{members},"notes":["new"]}}"#)
+                let is_rare = n % 2 == 0;
+                documents.insert(key.clone(), Document { is_tea, n, is_sold: false, is_rare });
+                let label = if is_rare { "rare" } else { "plain" };
+                format!(r#"JSON.SET {key} $ {{{members},"notes":["new"],"label":"{label}"}}"#)
             }
             (Some(_), 0) => {
                 documents.remove(&key);
@@ -144,7 +167,7 @@ fn next_step(rng: &mut Rng, number: u64, mut documents: Documents) -> Step {
             }
         }));
     }
-    (commands, documents)
+    (commands, Documents { by_key: documents, are_labels_indexed })
 }
 
 async fn call(client: &mut PlainClient, command: &[String]) -> Result<Reply, Closed> {
@@ -193,7 +216,7 @@ impl Searches {
         let (mut commands, documents) = self.steps.borrow()[done].clone();
         commands.push(words(&format!("SET {STEP_KEY} {}", done + 1)));
         // An index that is not built yet is rare otherwise.
-        let is_new = commands.iter().any(|command| command[0] == "FT.CREATE");
+        let is_new = commands.iter().any(|command| command[0] == "FT.CREATE" || command[0] == "FT.ALTER");
         let search = (is_new || client.rng.u8(..4) == 0).then(|| Search::pick(&mut client.rng));
         client.expect(&["MULTI"], "OK").await?;
         for command in commands.into_iter().chain(search.as_ref().map(Search::command)) {
