@@ -62,7 +62,7 @@ impl Walk {
             // An older index uses its part of the allowance even if this pass does not build it.
             let schema = &self.catalog.schemas[rank];
             let Some(sources) = allowance.draw(schema).filter(|_| self.is_member[rank]) else { continue };
-            let read = Some(sources.and_then(|it| Document::of_sources(schema, stored, &it, || None)));
+            let read = Some(sources.and_then(|it| Document::of_sources(schema, stored, &it, |_| None)));
             self.found_bytes += pending_bytes(&read);
             self.found.push(Found { rank, key: stored.key.into(), read });
         }

@@ -160,16 +160,16 @@ impl Document {
     ) -> Option<Result<Self, Failure>> {
         let stored = StoredKey { key, value, expiry_ms };
         let sources = Allowance::new(value).draw(schema)?;
-        Some(sources.and_then(|sources| Self::of_sources(schema, stored, &sources, || None)))
+        Some(sources.and_then(|sources| Self::of_sources(schema, stored, &sources, |_| None)))
     }
 
     /// Makes the document for a key. `previous` returns the document that the same index holds for the key
-    /// now. It is called only if the key has a long field.
+    /// now. It is called only if the key has long fields, and gets their size in bytes.
     pub fn of_sources(
         schema: &Schema,
         StoredKey { key, value, expiry_ms }: StoredKey<'_>,
         sources: &[Source<'_>],
-        previous: impl FnOnce() -> Option<Arc<Self>>,
+        previous: impl FnOnce(usize) -> Option<Arc<Self>>,
     ) -> Result<Self, Failure> {
         let mut end_ms = expiry_ms.unwrap_or(u64::MAX);
         let mut field_ends_ms = Vec::new();
@@ -204,7 +204,8 @@ impl Document {
                 long_fields.push(number);
             }
         }
-        let previous = if long_fields.is_empty() { None } else { previous() };
+        let long_bytes = long_fields.iter().map(|number| sources[*number].bytes()).sum();
+        let previous = if long_bytes == 0 { None } else { previous(long_bytes) };
         for number in long_fields {
             store(number, reader.of_long_source(number, &sources[number], previous.as_deref()))?;
         }

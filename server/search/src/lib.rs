@@ -88,5 +88,8 @@ pub use query::Limit;
 pub use search::search;
 pub use tag_values::tagvals;
 
+/// Tests that a repeated search does not repeat its work.
+#[cfg(test)]
+mod retry_tests;
 #[cfg(test)]
 mod tests;

@@ -67,27 +67,37 @@ impl<'m> Moment<'m> {
             return (self.numbers.len() as usize, Box::new(documents));
         };
         let steps = DOCUMENT_STEPS + probe.vector.bytes() / 1024;
-        let rank = |documents: &[&'m Document], count| Ok(self.evaluator.nearest(documents, count, probe));
+        let nearest =
+            Shortlist::best(&mut self.shortlist.borrow_mut(), &self.numbers, *count, |numbers, count| {
+                self.evaluator.work.afford(numbers.len() as usize, steps)?;
+                CommandResult::Ok(self.evaluator.nearest(&self.table.all_documents(numbers), count, probe))
+            });
         // Only the budget can fail here, and the attempt checks the budget when it ends.
-        let nearest = self.best(*count, steps, rank).unwrap_or_default();
+        let nearest = nearest.unwrap_or_default();
         (nearest.len(), Box::new(nearest.into_iter()))
     }
 
-    /// Returns the `count` best of the documents that meet the condition, the best first. Ranking one
-    /// document costs `steps` of [`Work`].
+    /// Returns the first `count` of the [`Self::matches`] in another order. Sorting one document costs
+    /// `steps` of [`Work`].
     ///
-    /// `rank` returns the given number of best documents from a list, and keeps the order of equally good
-    /// ones. A later attempt ranks only a few documents again. So all calls during one search must rank in
-    /// the same way, and the rank of a document must not depend on the other documents in the list.
-    pub fn best(
+    /// `sort` returns the given number of first documents from a list, and keeps the order of equal ones. A
+    /// later attempt sorts only a few documents again. So all calls during one search must sort in the same
+    /// way, and the order of two documents must not depend on other documents.
+    pub fn first(
         &self,
+        (total, mut matches): (usize, Box<dyn Iterator<Item = &'m Document> + '_>),
         count: usize,
         steps: usize,
-        mut rank: impl FnMut(&[&'m Document], usize) -> Result<Vec<&'m Document>, Stop>,
+        mut sort: impl FnMut(&mut dyn Iterator<Item = &'m Document>, usize) -> Result<Vec<&'m Document>, Stop>,
     ) -> Result<Vec<&'m Document>, Stop> {
+        // The shortlist of a nearest-neighbour query is already in use for the distances.
+        if self.query.nearest.is_some() {
+            self.evaluator.work.afford(total, steps)?;
+            return sort(&mut matches, count);
+        }
         Shortlist::best(&mut self.shortlist.borrow_mut(), &self.numbers, count, |numbers, count| {
             self.evaluator.work.afford(numbers.len() as usize, steps)?;
-            rank(&self.table.all_documents(numbers), count)
+            sort(&mut self.table.documents(numbers.iter()).map(|(_, document)| document), count)
         })
     }
 

@@ -19,6 +19,9 @@ use crate::sources::Allowance;
 /// One step may always add this many bytes to the indexes, even if they exceed their room. So ordinary writes
 /// never suspend an index.
 const GROWTH_BYTES_MAX: u64 = 32 << 20;
+/// A write waits for the lock of the indexes to reuse fields only if they have this many bytes. Reading
+/// smaller fields again is better, because several writers can do that at the same time.
+const WORTH_WAITING_BYTES: usize = 8 << 10;
 
 /// How far the command that made the changes has come.
 #[derive(Clone, Copy)]
@@ -183,7 +186,11 @@ impl Indexes {
                     let entry = state.entries.get(&schema.name)?;
                     Arc::ptr_eq(&entry.schema, schema).then(|| entry.index.get(key))?
                 };
-                let previous = || locked.map_or_else(|| previous_in(&self.state.read()), previous_in);
+                let previous = |long_bytes| match locked {
+                    Some(state) => previous_in(state),
+                    None if long_bytes < WORTH_WAITING_BYTES => previous_in(&*self.state.try_read()?),
+                    None => previous_in(&self.state.read()),
+                };
                 let read = found.as_mut().and_then(|(stored, allowance)| {
                     let sources = allowance.draw(schema)?;
                     if locked.is_some_and(|state| !state.entries[&schema.name].stage.follows_writes()) {

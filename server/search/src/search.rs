@@ -202,18 +202,20 @@ impl<'a> Request<'a> {
         let Some(SortBy { property, is_descending }) = &self.order else {
             return Ok((total, matches.take(self.page.end).skip(self.page.start).collect()));
         };
-        work.afford(total, if property.needs_key() { KEY_STEPS } else { DOCUMENT_STEPS })?;
-        let mut sorted = Vec::new();
-        // An earlier attempt of this search has dropped its sort keys.
-        memory.set(0)?;
-        for document in matches {
-            work.proceed(DOCUMENT_STEPS)?;
-            let cell = property.read(moment, data, document)?;
-            memory.add(cell.bytes() + 2 * size_of::<(Cell, usize)>())?;
-            memory.check_machine(data)?;
-            sorted.push((cell, document));
-        }
-        let mut first = first_of(sorted, self.page.end, |one, other| one.order(other, *is_descending));
+        let steps = if property.needs_key() { KEY_STEPS } else { DOCUMENT_STEPS };
+        let mut first = moment.first((total, matches), self.page.end, steps, |matches, count| {
+            let mut sorted = Vec::new();
+            // An earlier attempt of this search has dropped its sort keys.
+            memory.set(0)?;
+            for document in matches {
+                work.proceed(DOCUMENT_STEPS)?;
+                let cell = property.read(moment, data, document)?;
+                memory.add(cell.bytes() + 2 * size_of::<(Cell, usize)>())?;
+                memory.check_machine(data)?;
+                sorted.push((cell, document));
+            }
+            Ok(first_of(sorted, count, |one, other| one.order(other, *is_descending)))
+        })?;
         Ok((total, first.split_off(self.page.start.min(first.len()))))
     }
 

@@ -309,9 +309,8 @@ impl<'a> Request<'a> {
             work.afford(total.min(window), DOCUMENT_STEPS)?;
             return Ok(matches.take(window).map(|document| (document, 0.0)).collect());
         }
-        let best = text.best(window, DOCUMENT_STEPS, |documents, count| {
-            let scored =
-                documents.iter().map(|it| work.proceed(DOCUMENT_STEPS).map(|()| (text.score(it), *it)));
+        let best = text.first(text.matches(), window, DOCUMENT_STEPS, |documents, count| {
+            let scored = documents.map(|it| work.proceed(DOCUMENT_STEPS).map(|()| (text.score(it), it)));
             Ok(first_of(scored.collect::<Result<_, _>>()?, count, |one, other| other.total_cmp(one)))
         })?;
         Ok(best.into_iter().map(|document| (document, text.score(document))).collect())
