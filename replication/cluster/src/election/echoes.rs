@@ -138,6 +138,8 @@ pub struct Echoes {
     refused_ms: Option<core::ops::RangeInclusive<u64>>,
     sent: usize,
     passes_in_a_row: u32,
+    /// The bytes that the latest series of passed echoes has carried.
+    series_bytes: u64,
     /// How many of the latest rate tests were fast, without a slower one or a failure in between.
     fast_rate_tests: u32,
     /// When the latest rate test ended.
@@ -284,6 +286,7 @@ impl Echoes {
         self.ended_ms = now_ms;
         self.losses_in_a_row = if outcome == EchoOutcome::Lost { self.losses_in_a_row + 1 } else { 0 };
         if has_passed {
+            self.series_bytes = self.passed_bytes() + u64::from(self.fetches) * FETCH_BYTES;
             self.passes_in_a_row += 1;
             self.passed_ms = Some(now_ms);
             self.has_last_failed = false;
@@ -367,6 +370,11 @@ impl Echoes {
         self.passes_in_a_row > 0
             && self.fast_rate_tests >= FAST_RATE_TESTS_MIN
             && now_ms <= self.rate_tested_ms + RATE_VALID_MS
+    }
+
+    /// How many bytes the echoes have carried since the last failure or break.
+    pub fn passed_bytes(&self) -> u64 {
+        if self.passes_in_a_row == 0 { 0 } else { self.series_bytes }
     }
 
     /// The number of fetches of the last echo, if that echo has passed and no other one is running.

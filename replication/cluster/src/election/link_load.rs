@@ -36,6 +36,7 @@ pub struct LinkLoad {
     observed_ms: u64,
     log_end: Lsn,
     log_grew_ms: u64,
+    recent_log_bytes: u64,
     heavy_until_ms: u64,
     /// Until this time, this node counts as having recently saturated its link with its own traffic.
     filled_until_ms: u64,
@@ -47,10 +48,18 @@ impl LinkLoad {
     /// Notes the traffic since the last call. Call it at each tick. `queue_ms` is how much longer than usual
     /// the latest pings to all replicas have taken.
     pub fn observe(&mut self, now_ms: u64, report: &CommitDelays, are_replicas_slow: bool, queue_ms: u64) {
-        if core::mem::replace(&mut self.log_end, report.log_end) != report.log_end {
+        let earlier_end = core::mem::replace(&mut self.log_end, report.log_end);
+        if earlier_end != report.log_end {
             self.log_grew_ms = now_ms;
         }
         let elapsed_ms = now_ms - core::mem::replace(&mut self.observed_ms, now_ms);
+        if !are_replicas_slow {
+            self.recent_log_bytes -= self.recent_log_bytes * elapsed_ms.min(USUAL_MS) / USUAL_MS;
+        }
+        // The first report after a start names the whole log, which is no traffic.
+        if earlier_end != Lsn::default() {
+            self.recent_log_bytes += report.log_end.0.saturating_sub(earlier_end.0);
+        }
         let averaged = |average: u64, over_ms: u64| {
             let new_ms = elapsed_ms.min(PRESENT_MS);
             (average * (over_ms - new_ms) + report.sent_bytes_per_second * new_ms) / over_ms
@@ -70,6 +79,11 @@ impl LinkLoad {
         if self.present_bytes_per_second > BYTES_PER_SECOND_MIN.max(self.usual_bytes_per_second * 3 / 2) {
             self.heavy_until_ms = now_ms + DRAINS_MS;
         }
+    }
+
+    /// About how much the log has grown in the last minute in which writes were fast, and since then.
+    pub fn recent_log_bytes(&self) -> u64 {
+        self.recent_log_bytes
     }
 
     /// For how long this node's own traffic has delayed its writes lately.

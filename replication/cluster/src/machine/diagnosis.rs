@@ -26,7 +26,8 @@
 //! counts only if the replica confirms a fault of its own. To find one, the replica tests its link with the
 //! third machine, on a path that the master's machine cannot affect. The third machine must also have fetched
 //! several megabytes from the master, at a rate that is clearly higher than a slow replica's. Neither is
-//! needed if the replica has received nothing for [`DEAD_PATH_MS`].
+//! needed if the replica has received nothing for [`DEAD_PATH_MS`], and the third machine has fetched more
+//! than the replica was sent before.
 //!
 //! If the echoes to the third machine and to the replica all pass, neither machine is to blame. New
 //! connections work then, so the master asks the replica to reconnect.
@@ -62,9 +63,12 @@ const ECHOES_FOR_RECONNECT: u32 = 2;
 /// The next record may be larger than any connection can carry, so the echoes become as large as the backlog.
 const LONG_ECHOES_FROM_MS: u64 = 5000;
 /// A replica that has received none of the log for this long is blamed even if it confirms no fault, or if
-/// the path to a third machine is slow. A traffic limit on the master's machine would have let something
-/// through.
+/// the path to a third machine is slow.
 const DEAD_PATH_MS: u64 = 10_000;
+/// The largest burst of a traffic limit that the master rules out before it takes a path for dead.
+const BURST_BYTES_MAX: u64 = 64 << 20;
+/// An echo that rules out such a burst carries at most this much, so that a lost one is noticed within 10 s.
+const BURST_ECHO_BYTES_MAX: u64 = 4 << 20;
 /// A voter that was heard within this time is running.
 const RUNNING_HEARD_MS: u64 = 1000;
 /// Echoes are sent while writes have waited at least this long for all replicas lately.
@@ -101,6 +105,7 @@ impl Cluster {
         if let Some(fetches) = self.diagnosis.echoes.passed_fetches(now_ms)
             && self.diagnosis.replica_echoes.is_due(now_ms, are_replicas_slow)
         {
+            let fetches = fetches.min(self.long_echo_fetches(0));
             // A long echo would only delay the next result of a replica that is failing already.
             let fetches = if self.diagnosis.replica_echoes.do_fail(now_ms) { 1 } else { fetches };
             self.send_replica_echo(now_ms, fetches, out);
@@ -200,11 +205,17 @@ impl Cluster {
     }
 
     fn is_path_dead(&self, replica: NodeId) -> bool {
-        self.diagnosis
-            .delays
-            .replicas
-            .iter()
-            .any(|delay| delay.node == replica && delay.idle_ms > DEAD_PATH_MS)
+        let mut delays = self.diagnosis.delays.replicas.iter();
+        delays.any(|delay| delay.node == replica && delay.idle_ms > DEAD_PATH_MS)
+            && self.untested_burst_bytes() == 0
+    }
+
+    /// How much a third machine must still fetch before a traffic limit on this machine is ruled out. Once
+    /// the log has used up the burst of a very low limit, the path to the replica looks dead. The same limit
+    /// would stop the echoes after as many bytes.
+    fn untested_burst_bytes(&self) -> u64 {
+        let burst_bytes = (2 * self.diagnosis.link_load.recent_log_bytes()).min(BURST_BYTES_MAX);
+        burst_bytes.saturating_sub(self.diagnosis.echoes.passed_bytes())
     }
 
     /// Whether a slow replica is waiting for the log, and receives large messages on new connections.
@@ -284,14 +295,22 @@ impl Cluster {
     /// How many fetches the next echo to a third machine needs, unless it is a rate test. One is enough,
     /// unless [`LONG_ECHOES_FROM_MS`] applies.
     fn fetches_of_next_echo(&self, now_ms: u64) -> u8 {
-        let Diagnosis { delays, echoes, replica_echoes, .. } = &self.diagnosis;
-        if !echoes.may_be_long()
-            || replica_echoes.do_fail(now_ms)
-            || delays.all_stalled_ms() <= LONG_ECHOES_FROM_MS
-        {
+        let Diagnosis { echoes, replica_echoes, .. } = &self.diagnosis;
+        if !echoes.may_be_long() || replica_echoes.do_fail(now_ms) {
             return 1;
         }
-        u8::try_from(1 + delays.all_owed_bytes().div_ceil(FETCH_BYTES)).unwrap_or(u8::MAX)
+        let burst_bytes = self.only_replica().map_or(0, |_| self.untested_burst_bytes());
+        self.long_echo_fetches(burst_bytes.min(BURST_ECHO_BYTES_MAX))
+    }
+
+    /// The fetches that carry more than the backlog and `bytes_min`, or one fetch before
+    /// [`LONG_ECHOES_FROM_MS`].
+    fn long_echo_fetches(&self, bytes_min: u64) -> u8 {
+        let delays = &self.diagnosis.delays;
+        if delays.all_stalled_ms() <= LONG_ECHOES_FROM_MS {
+            return 1;
+        }
+        u8::try_from(1 + delays.all_owed_bytes().max(bytes_min).div_ceil(FETCH_BYTES)).unwrap_or(u8::MAX)
     }
 
     fn hears_no_other_machine(&self, now_ms: u64) -> bool {

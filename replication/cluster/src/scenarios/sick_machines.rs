@@ -1,8 +1,9 @@
 //! A master finds out whose fault its slow writes are, and a sick one gives up its shard.
 
-use holdfast_ids::FormatLevel;
+use holdfast_ids::{FormatLevel, Lsn};
 
 use super::*;
+use crate::election::echoes::FETCH_BYTES;
 use crate::in_sync::OutOfSyncReason;
 use crate::in_sync::evidence::{Blame, ReplicaDelay};
 use crate::in_sync::keeper::InSyncChange;
@@ -126,6 +127,23 @@ fn a_master_that_limits_the_traffic_to_each_destination_does_not_blame_its_repli
         w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas[0].owed_bytes = owed_bytes;
         let has_changed = |w: &World| w.master_of(1, 2) != 1 || blame_of_replica_4(w) != Blame::Unproven;
         assert_eq!(w.run_until(45_000, has_changed), None);
+    }
+}
+
+#[test]
+fn a_path_counts_as_dead_only_after_a_third_machine_has_fetched_more_than_the_replica_was_sent() {
+    for (burst_bytes, master, blame) in [(16 << 20, 4, Blame::Unproven), (u64::MAX, 1, Blame::Proven)] {
+        let mut w = on_three_machines(1, FormatLevel::ECHOES);
+        for log_end in [1, 16 << 20] {
+            w.nodes.get_mut(&node_id(1)).unwrap().delays.log_end = Lsn(log_end);
+            w.run(200);
+        }
+        let limited = w.nodes.get_mut(&node_id(1)).unwrap();
+        limited.fetches_left = burst_bytes / FETCH_BYTES;
+        limited.loses_echoes_to_replica = true;
+        delay_replicas(&mut w, 11_000, 0);
+        w.run_until(10_000, |w| w.master_of(1, 2) != 1 || blame_of_replica_4(w) != Blame::Unproven);
+        assert_eq!((w.master_of(1, 2), blame_of_replica_4(&w)), (master, blame));
     }
 }
 

@@ -91,7 +91,11 @@ impl World {
             }
             Work::Echo(echo) => {
                 let is_to_replica = matches!(echo.purpose, EchoPurpose::Replica | EchoPurpose::Reconnect);
-                let passes = self.is_up(echo.to)
+                let fetches_left = &mut self.nodes.get_mut(&id).unwrap().fetches_left;
+                *fetches_left =
+                    fetches_left.saturating_sub(if is_to_replica { 0 } else { echo.fetches.into() });
+                let passes = *fetches_left > 0
+                    && self.is_up(echo.to)
                     && self.connected(id, echo.to)
                     && !self.nodes[&id].loses_large_packets
                     && !self.nodes[&echo.to].loses_large_packets

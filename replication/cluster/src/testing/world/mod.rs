@@ -63,6 +63,8 @@ pub struct Node {
     pub fills_link: bool,
     /// Its connections carry one fetch of an echo, but not more.
     pub loses_long_echoes: bool,
+    /// Its machine lets this many more fetches of its echoes through, and then none.
+    pub fetches_left: u64,
     /// Its pongs carry the time, which lets the other nodes measure round trips.
     pub has_clock: bool,
     /// Each fetch of its own echoes takes this long.
@@ -226,6 +228,7 @@ impl World {
             cannot_connect_back: false,
             fills_link: false,
             loses_long_echoes: false,
+            fetches_left: u64::MAX,
             has_clock: false,
             fetch_ms: 0,
             message_delay_ms: 0,
