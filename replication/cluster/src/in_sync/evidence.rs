@@ -105,7 +105,8 @@ pub enum Blame {
 pub struct Verdict {
     /// Whose fault it is if the replica is late.
     pub blame: Blame,
-    /// The replica reports that it stalls often, or that its link to a third machine is unreliable.
+    /// The replica reports that it stalls often, or that its link to a third machine is unreliable, and the
+    /// master itself runs well.
     pub confirms_fault: bool,
     /// The round trip to the replica when all is well; `None` if it is not known.
     pub usual_round_trip_ms: Option<u64>,

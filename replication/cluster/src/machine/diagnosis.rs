@@ -366,7 +366,9 @@ impl Cluster {
         let round_trip = |replica| self.table.get(replica).map(|peer| peer.round_trip).unwrap_or_default();
         let verdict = |replica| Verdict {
             blame: self.blame(now_ms, shard, shard_config, replica),
-            confirms_fault: self.confirms_fault(now_ms, replica),
+            // If the master pauses too, the replica is no worse than the master, and is needed as a copy.
+            confirms_fault: self.confirms_fault(now_ms, replica)
+                && 2 * self.stalls.total_ms(now_ms) < FREQUENT_MS,
             usual_round_trip_ms: round_trip(replica).ms(),
             latest_round_trip_ms: round_trip(replica).latest_ms(),
         };

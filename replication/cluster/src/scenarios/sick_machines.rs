@@ -511,6 +511,16 @@ fn a_master_with_a_stalling_disk_hands_over_but_equally_slow_disks_change_nothin
 }
 
 #[test]
+fn the_pauses_of_a_replica_do_not_prolong_its_probation_if_the_master_pauses_too() {
+    for (stalling, confirms_fault) in [(&[4][..], true), (&[1, 4], false)] {
+        let mut w = on_three_machines(1, FormatLevel::ECHOES);
+        stall_disks(&mut w, stalling);
+        w.run(30_000);
+        assert_eq!(w.nodes[&node_id(1)].verdicts[&node_id(4)].confirms_fault, confirms_fault);
+    }
+}
+
+#[test]
 fn a_master_hands_over_whose_disk_stands_still_for_a_third_of_the_time() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     for (disk_pause_ms, for_ms) in [(200, 2000), (0, 4000)].repeat(5) {
