@@ -101,6 +101,7 @@ impl Cluster {
         if self.is_own_link_at_fault(now_ms) {
             self.diagnosis.echoes.distrust(now_ms);
         }
+        self.diagnosis.was_replica_often_slow = self.was_replica_often_slow(now_ms);
         // An echo to a replica only repeats a test that has just passed with a third machine.
         if let Some(fetches) = self.diagnosis.echoes.passed_fetches(now_ms)
             && self.diagnosis.replica_echoes.is_due(now_ms, are_replicas_slow)
@@ -122,6 +123,16 @@ impl Cluster {
     fn only_replica(&self) -> Option<NodeId> {
         let (_, own) = self.registry.shard_of(self.me)?;
         own.replicas.first().copied().filter(|_| own.master == self.me && own.replicas.len() == 1)
+    }
+
+    fn was_replica_often_slow(&self, now_ms: u64) -> bool {
+        let Some((replica, (shard, own))) = self.only_replica().zip(self.registry.shard_of(self.me)) else {
+            return false;
+        };
+        if self.diagnosis.delays.replicas.is_empty() {
+            return self.diagnosis.was_replica_often_slow;
+        }
+        self.blame(now_ms, shard, own, replica) == Blame::Chronic
     }
 
     /// The other member of this node's shard, if the shard has exactly one replica.
@@ -149,9 +160,11 @@ impl Cluster {
 
     /// What this node tells the other nodes about its link.
     pub(super) fn link_report(&self, now_ms: u64) -> LinkReport {
-        let Diagnosis { delays, echoes, link_load, .. } = &self.diagnosis;
+        let Diagnosis { delays, echoes, link_load, was_replica_often_slow, .. } = &self.diagnosis;
         let has_echoes = self.registry.format_level >= FormatLevel::ECHOES;
-        let awaited = self.only_replica().filter(|_| has_echoes && are_replicas_slow(delays));
+        // A replica on probation keeps testing its link. Otherwise it would return while the link is faulty.
+        let is_suspect = are_replicas_slow(delays) || *was_replica_often_slow;
+        let awaited = self.only_replica().filter(|_| has_echoes && is_suspect);
         LinkReport {
             is_full: link_load.has_filled_link(now_ms),
             detour_round_trip_ms: awaited.map(|replica| self.detour_round_trip_ms(replica)),

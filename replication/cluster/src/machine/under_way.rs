@@ -142,6 +142,8 @@ pub struct Diagnosis {
     pub replica_echoes: Echoes,
     /// The driver's job for the running echo to a replica.
     pub replica_echo_job: Option<Job>,
+    /// This master's only replica was blamed for frequent waits when it was last in the in-sync set.
+    pub was_replica_often_slow: bool,
     /// The metadata leader, if the leader is on an unhealthy machine and this node should take over from it.
     pub relieves_leader: Option<NodeId>,
 }

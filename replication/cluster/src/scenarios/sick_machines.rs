@@ -162,6 +162,21 @@ fn a_replica_that_still_receives_the_log_is_blamed_only_if_it_confirms_its_fault
 }
 
 #[test]
+fn a_replica_that_was_dropped_for_its_link_confirms_the_fault_until_the_link_has_healed() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    break_link_of_replica_4(&mut w);
+    delay_replicas(&mut w, 0, 12_000);
+    assert!(w.run_until(15_000, |w| blame_of_replica_4(w) == Blame::Chronic).is_some());
+    w.run(200);
+    w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas.clear();
+    for is_faulty in [true, false] {
+        w.nodes.get_mut(&node_id(4)).unwrap().loses_large_packets = is_faulty;
+        w.run(40_000);
+        assert_eq!(w.nodes[&node_id(1)].verdicts[&node_id(4)].confirms_fault, is_faulty);
+    }
+}
+
+#[test]
 fn a_replica_that_restarts_on_a_slow_link_does_not_take_the_delay_for_its_distance() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     w.nodes.values_mut().for_each(|node| node.has_clock = true);
