@@ -285,16 +285,12 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
             ));
         }
     }
-    // The keys of a slot that has moved to a master which was already copied, or is new, were never seen.
-    match is_from_cluster.then(|| Masters::ask(from, from_login)) {
-        Some(Ok(now)) if have_slots_moved(sources.members.as_deref(), now.members.as_deref()) => problems
-            .push(format!(
-                "slots of {from} have changed owners during the copy, so keys may be missing. Run the import again"
-            )),
-        Some(Err(error)) => problems.push(format!(
-            "cannot check whether slots have moved during the copy ({error:#}). Run the import again"
-        )),
-        _ => {}
+    if is_from_cluster {
+        problems.extend(
+            check_owners_unchanged(&sources, from_login)
+                .err()
+                .map(|error| format!("{error:#}. Run the import again")),
+        );
     }
     // Raise them again, because the source may have issued more tokens during the copy.
     if are_tokens_raised {
@@ -346,22 +342,28 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     if problems.is_empty() { Ok(()) } else { bail!("{}", problems.join("; ")) }
 }
 
-/// Whether a shard has other slots now than before. A failover does not count.
-fn have_slots_moved(before: Option<&[NodeLine]>, now: Option<&[NodeLine]>) -> bool {
-    let [before, now] = [before, now].map(Option::unwrap_or_default);
-    // A node that has been removed from its cluster knows no owners at all.
-    let count = |lines: &[NodeLine]| lines.iter().map(|line| line.slot_numbers().len()).sum::<usize>();
-    count(before) != count(now)
-        || now.iter().filter(|line| !line.slots.is_empty()).any(|owner| {
-            let earlier = before.iter().find(|line| line.id == owner.id);
-            let master = earlier.map(|line| line.master.as_ref().unwrap_or(&line.id));
-            // A master gets a new epoch with each slot that it receives, also with one that has come back.
-            let has_received = earlier.is_some_and(|line| line.master.is_none() && line.epoch != owner.epoch);
-            has_received
-                || !before
-                    .iter()
-                    .any(|line| Some(&line.id) == master && line.slot_numbers() == owner.slot_numbers())
-        })
+/// Fails if the copy may have missed keys, because their slot has moved to a master that was already copied
+/// or is new. Every master is asked, because a single node may not have heard of the change yet.
+fn check_owners_unchanged(sources: &Masters, login: &Login) -> Result<()> {
+    for master in sources.connect(login) {
+        let now = master.and_then(|mut master| master.members());
+        let now = now.context("cannot check whether slots have moved during the copy")?;
+        if have_owners_changed(sources.members.as_deref(), now.as_deref()) {
+            bail!("slots of {} have changed owners during the copy, so keys may be missing", sources.asked);
+        }
+    }
+    Ok(())
+}
+
+/// A failover counts as a change, because the new master's epoch would hide a slot that has left and come
+/// back.
+fn have_owners_changed(before: Option<&[NodeLine]>, now: Option<&[NodeLine]>) -> bool {
+    let [before, now] = [before, now].map(|lines| {
+        let owners = lines.unwrap_or_default().iter().filter(|line| !line.slots.is_empty());
+        // A master gets a new epoch with each slot that it receives, also with one that has come back.
+        BTreeSet::from_iter(owners.map(|line| (&line.id, &line.epoch, line.slot_numbers())))
+    });
+    before != now
 }
 
 /// Raises the target's fencing tokens above the source's, and returns whether that has succeeded. A failure
@@ -404,7 +406,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_migration_during_the_copy_is_told_from_a_failover() {
+    fn every_change_of_a_slots_owner_during_the_copy_is_noticed() {
         let master = |id: &str, slots: &str| NodeLine {
             id: id.into(),
             slots: vec![slots.into()],
@@ -412,11 +414,15 @@ mod tests {
         };
         let replica = NodeLine { id: "replica".into(), master: Some("a".into()), ..NodeLine::default() };
         let before = [master("a", "0-99"), master("b", "100-16383"), replica];
-        let has_moved = |now: [NodeLine; 2]| have_slots_moved(Some(&before), Some(&now));
-        assert!(!has_moved([master("replica", "0-99"), master("b", "100-16383")]));
+        let has_moved = |now: [NodeLine; 2]| have_owners_changed(Some(&before), Some(&now));
+        assert!(!has_moved([master("b", "100-16383"), master("a", "0-99")]));
+        assert!(has_moved([master("replica", "0-99"), master("b", "100-16383")]));
         assert!(has_moved([master("a", "0-100"), master("b", "101-16383")]));
         assert!(has_moved([master("new", "0-99"), master("b", "100-16383")]));
         assert!(has_moved([NodeLine { epoch: "9".into(), ..master("a", "0-99") }, master("b", "100-16383")]));
-        assert!(have_slots_moved(Some(&before), Some(&[NodeLine::default()])), "the asked node was removed");
+        assert!(
+            have_owners_changed(Some(&before), Some(&[NodeLine::default()])),
+            "the asked node was removed"
+        );
     }
 }
