@@ -19,7 +19,7 @@ use holdfast_storage::store::{RebuildError, ReceiveError, Store};
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinError, JoinHandle};
 
-use super::copy_in::{CopyIn, CopyInError};
+use super::copy_in::CopyIn;
 use super::member::ShardMember;
 use crate::status::Status;
 use crate::status::replication::{LinkState, MasterLink};
@@ -28,14 +28,15 @@ use crate::status::replication::{LinkState, MasterLink};
 mod error;
 /// Applies records in the background.
 mod applying;
+/// Receives a full copy of the master's data.
+mod full_copy;
 
 use error::FollowError;
+use full_copy::pause_before_copy_ms;
 
 /// Pause between two attempts to reach the master: first and longest.
 const PAUSE_MS: u64 = 50;
 const PAUSE_MAX_MS: u64 = 1000;
-/// The longest pause before a failed full copy is retried.
-const COPY_PAUSE_MAX_MS: u64 = 60_000;
 /// Pause between two attempts to write on a full disk.
 const NO_SPACE_PAUSE_MS: u64 = 200;
 /// How long a chunk of the log waits while a checkpoint needs the remaining disk space. The chunk does not
@@ -126,16 +127,6 @@ impl LogReceiver {
         if let Err(error) = self.task.await {
             tracing::error!(%error, "the task that follows the master failed");
         }
-    }
-}
-
-/// The backoff after `failed_copies` full copies in a row have failed. A disk that is too small for the data
-/// stays too small until an operator acts, and each failed copy costs the master and the network as much as a
-/// successful one.
-fn pause_before_copy_ms(failed_copies: u32) -> u64 {
-    match failed_copies {
-        0 => 0,
-        failed => (PAUSE_MAX_MS << failed.min(10)).min(COPY_PAUSE_MAX_MS),
     }
 }
 
@@ -625,78 +616,6 @@ impl FollowTask {
                 Err(FollowError::DataMismatch(error.to_string()))
             }
         }
-    }
-
-    async fn begin_copy(
-        &mut self,
-        start_lsn: Lsn,
-        history: Vec<(u64, u64)>,
-        resume_slot: u16,
-    ) -> Result<(), FollowError> {
-        self.set_link_state(LinkState::Copying);
-        if self.copy.as_ref().is_some_and(|copy| copy.is_continued_by(start_lsn, resume_slot)) {
-            tracing::info!(master = %self.target.master, resume_slot, "resuming the copy of the master's data");
-            return Ok(());
-        }
-        if resume_slot > 0 {
-            self.copy = None;
-            return Err(PeerError::UnexpectedMessage(
-                "the master tried to resume a full copy that this node has not begun",
-            )
-            .into());
-        }
-        tracing::info!(master = %self.target.master, start_lsn = start_lsn.0, "starting a full copy of the master's data");
-        let FollowTarget { shard, epoch, .. } = self.target;
-        let history = history.into_iter().map(|(epoch, lsn)| (Epoch(epoch), Lsn(lsn))).collect();
-        let begin = move |store: &Store| CopyIn::begin(store, shard, epoch, start_lsn, history);
-        self.copy = Some(self.replace_data(begin).await??);
-        Ok(())
-    }
-
-    async fn with_copy(
-        &mut self,
-        work: impl FnOnce(&mut CopyIn, &Store) -> Result<(), CopyInError> + Send + 'static,
-    ) -> Result<(), FollowError> {
-        let Some(mut copy) = self.copy.take() else {
-            return Err(PeerError::UnexpectedMessage(
-                "a slot snapshot arrived, but no full copy is in progress",
-            )
-            .into());
-        };
-        let (member, epoch) = (self.context.member.clone(), self.target.epoch);
-        let work = move || {
-            let result = member.run_for_master(epoch, |store| work(&mut copy, store));
-            (copy, result)
-        };
-        let (copy, result) = platform::spawn_blocking(work).await?;
-        match result? {
-            Ok(()) => {
-                self.copy = Some(copy);
-                Ok(())
-            }
-            // The copy is abandoned, because its data may be incomplete. A new copy begins from the start.
-            Err(error) => {
-                self.failed_copies += 1;
-                let pause_ms = pause_before_copy_ms(self.failed_copies);
-                let (received_bytes, missing_bytes) = copy.received_and_missing_bytes();
-                tracing::warn!(%error, received_bytes, missing_bytes, pause_ms, "a copy of the master's data has failed, and will be retried after a pause. If the disk is full, free at least as many bytes as missing_bytes shows");
-                Err(error.into())
-            }
-        }
-    }
-
-    async fn complete_copy(&mut self) -> Result<(), FollowError> {
-        let written = self.context.member.written().lsn;
-        if !self.copy.as_ref().is_some_and(|copy| copy.is_complete_at(written)) {
-            return Ok(());
-        }
-        let Some(copy) = self.copy.take() else { return Ok(()) };
-        let store = self.store();
-        platform::spawn_blocking(move || copy.complete(&store)).await??;
-        self.failed_copies = 0;
-        tracing::info!(master = %self.target.master, lsn = written.0, "the copy is complete");
-        self.context.member.changed.notify_one();
-        self.on_streaming().await
     }
 }
 
