@@ -218,7 +218,7 @@ impl Evaluator<'_> {
 
     /// The words that a condition searches for, in their order, each with the fields that are searched.
     /// Negated words are left out.
-    pub fn sought_words<'c>(self, condition: &'c Condition) -> Vec<(&'c [usize], &'c Words)> {
+    pub fn sought_words(self, condition: &Condition) -> Vec<(&[usize], &Words)> {
         let mut found = Vec::new();
         let mut pending = vec![condition];
         while let Some(condition) = pending.pop() {
