@@ -33,7 +33,9 @@ def source_folder():
             # redis-om's tests import their helpers under this name.
             if (unpacked / "tests_sync").exists() and not (unpacked / "tests").exists():
                 (unpacked / "tests").symlink_to("tests_sync")
-            unpacked.rename(folder)
+            # Another test may have unpacked the same sources meanwhile.
+            if not folder.exists():
+                unpacked.rename(folder)
     return folder
 
 
