@@ -44,7 +44,7 @@ struct Walk {
 
 struct Found {
     rank: usize,
-    key: Box<[u8]>,
+    key: Arc<[u8]>,
     read: Read,
 }
 
@@ -56,7 +56,8 @@ impl Walk {
     fn read(&mut self, stored: StoredKey<'_>) -> usize {
         let ranks = self.catalog.covering(stored.key);
         let Some(last) = ranks.iter().rposition(|rank| self.is_member[*rank]) else { return VISITS_PER_KEY };
-        let mut allowance = Allowance::new(stored.value);
+        let mut allowance = Allowance::new(stored.key, stored.value);
+        let key = Arc::<[u8]>::from(stored.key);
         let bytes_before = self.found_bytes;
         for &rank in &ranks[..=last] {
             // An older index uses its part of the allowance even if this pass does not build it.
@@ -64,7 +65,7 @@ impl Walk {
             let Some(sources) = allowance.draw(schema).filter(|_| self.is_member[rank]) else { continue };
             let read = Some(sources.and_then(|it| Document::of_sources(schema, stored, &it, |_| None)));
             self.found_bytes += pending_bytes(&read);
-            self.found.push(Found { rank, key: stored.key.into(), read });
+            self.found.push(Found { rank, key: key.clone(), read });
         }
         (last + 1) * VISITS_PER_KEY + (self.found_bytes - bytes_before) / BYTES_PER_VISIT
     }

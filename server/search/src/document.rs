@@ -159,7 +159,7 @@ impl Document {
         expiry_ms: Option<u64>,
     ) -> Option<Result<Self, Failure>> {
         let stored = StoredKey { key, value, expiry_ms };
-        let sources = Allowance::new(value).draw(schema)?;
+        let sources = Allowance::new(key, value).draw(schema)?;
         Some(sources.and_then(|sources| Self::of_sources(schema, stored, &sources, |_| None)))
     }
 

@@ -178,7 +178,7 @@ impl Indexes {
             // depend on a clock.
             let value = if ranks.is_empty() { None } else { keyspace.peek(key, 0) };
             let mut found = value.map(|value| {
-                (StoredKey { key, value, expiry_ms: keyspace.expiry_ms(key) }, Allowance::new(value))
+                (StoredKey { key, value, expiry_ms: keyspace.expiry_ms(key) }, Allowance::new(key, value))
             });
             for rank in ranks {
                 let schema = &catalog.schemas[rank];

@@ -2,18 +2,21 @@
 
 use std::fmt;
 
-use holdfast_json::{Budget, JsonRef};
+use holdfast_json::{Budget, JsonRef, Kind as JsonKind};
 use holdfast_storage::types::ValueRef;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::schema::Schema;
+use crate::schema::{Kind, Schema};
 
 /// The maximum number of bytes that all indexes together read from one key. It is limited because every
 /// member of the shard splits these bytes into words while it holds the slot's lock.
 pub(crate) const SOURCE_BYTES_MAX: usize = 8 << 20;
 /// Each field of an index counts as this many bytes for the later indexes, even if the key lacks the field.
 const FIELD_BYTES: usize = 64;
+/// Each value of a field after the first counts as this many additional bytes. The reason is that a short tag
+/// or number takes ten times as much memory in an index as in its key.
+const VALUE_BYTES: usize = 16;
 
 /// Why a key is not in an index that covers it.
 #[derive(Debug, PartialEq)]
@@ -35,8 +38,8 @@ impl fmt::Display for Failure {
         };
         write!(
             f,
-            "the key is too large: the fields of {whose} have more than {SOURCE_BYTES_MAX} bytes, or their \
-             paths take too long to evaluate"
+            "the key is too large: the fields of {whose} count as more than {SOURCE_BYTES_MAX} bytes, \
+             or their paths take too long to evaluate"
         )
     }
 }
@@ -59,6 +62,30 @@ impl Source<'_> {
             Self::HashField(bytes) => bytes.len(),
             Self::Json(values) => values.iter().map(|value| value.text_bytes()).sum(),
         }
+    }
+
+    /// How much of the key's [`Allowance`] this source uses for a field of this kind, in bytes.
+    fn cost(&self, kind: &Kind) -> usize {
+        let separator = if let Kind::Tag { separator } = kind { *separator } else { None };
+        let values = match self {
+            Self::Missing => 0,
+            Self::HashField(bytes) => 1 + separator.map_or(0, |it| memchr::memchr_iter(it, bytes).count()),
+            Self::Json(selected) => {
+                let mut values = 0;
+                for value in selected {
+                    let is_list = value.kind() == JsonKind::Array && !matches!(kind, Kind::Vector(_));
+                    values += if is_list { value.count() } else { 1 };
+                    if let Some(separator) = separator {
+                        // Any escape sequence may stand for the separator.
+                        value.write(&mut |piece| {
+                            values += memchr::memchr2_iter(separator, b'\\', piece.as_bytes()).count();
+                        });
+                    }
+                }
+                values
+            }
+        };
+        self.bytes() + VALUE_BYTES * values.saturating_sub(1)
     }
 
     /// A hash of the contents. Computing it is about a thousand times as fast as splitting a text into words.
@@ -86,17 +113,19 @@ impl Source<'_> {
 /// out of an older one.
 pub(crate) struct Allowance<'v> {
     value: ValueRef<'v>,
+    /// The length of the key's name, of which each index keeps a copy.
+    name_bytes: usize,
     bytes_left: usize,
     paths: Budget,
 }
 
 impl<'v> Allowance<'v> {
-    pub fn new(value: ValueRef<'v>) -> Self {
+    pub fn new(key: &[u8], value: ValueRef<'v>) -> Self {
         let mut paths = Budget::default();
         if let ValueRef::Json(json) = value {
             paths.grant(json.root());
         }
-        Self { value, bytes_left: SOURCE_BYTES_MAX, paths }
+        Self { value, name_bytes: key.len(), bytes_left: SOURCE_BYTES_MAX, paths }
     }
 
     /// Finds the key's values for the fields of an index, and deducts their size. Returns `None` if the index
@@ -108,7 +137,8 @@ impl<'v> Allowance<'v> {
         }
         let is_first = self.bytes_left == SOURCE_BYTES_MAX;
         let sources = if self.bytes_left > 0 { self.find(schema) } else { None };
-        let bytes: usize = sources.iter().flatten().map(Source::bytes).sum();
+        let costs = sources.iter().flatten().zip(&schema.fields).map(|(it, field)| it.cost(&field.kind));
+        let bytes = self.name_bytes + costs.sum::<usize>();
         let drawn = match sources {
             Some(sources) if bytes <= self.bytes_left => {
                 self.bytes_left -= bytes;

@@ -35,6 +35,25 @@ fn a_key_that_is_too_large_is_a_failure_and_other_keys_are_found() {
 }
 
 #[test]
+fn the_name_of_a_key_and_the_number_of_its_values_count_towards_its_limit() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let mut client = node.client();
+    let dialogue = "
+        FT.CREATE first SCHEMA tags TAG
+        FT.CREATE second SCHEMA tags TAG
+        FT.CREATE documents ON JSON SCHEMA $.numbers NUMERIC $.tags TAG SEPARATOR ;
+        FT.INFO documents => num_docs 0";
+    check(&mut client, dialogue);
+    client.call(&["HSET", &text_of(5), "tags", "tea"]);
+    check(&mut client, "FT.SEARCH first * LIMIT 0 0 => = 1\nFT.SEARCH second * LIMIT 0 0 => = 0");
+    client.call(&["HSET", "list", "tags", &"a,".repeat(500_000)]);
+    check(&mut client, "FT.SEARCH first * LIMIT 0 0 => = 1");
+    client.call(&["JSON.SET", "array", "$", &format!(r#"{{"numbers":[{}1]}}"#, "1,".repeat(500_000))]);
+    client.call(&["JSON.SET", "string", "$", &format!(r#"{{"tags":"{}"}}"#, "a;".repeat(500_000))]);
+    check(&mut client, "FT.INFO documents => hash_indexing_failures 2");
+}
+
+#[test]
 fn older_indexes_use_the_limit_of_a_key_first_whenever_they_are_built() {
     let mut node = Node::temporary(SUITE.binary, &[]);
     // A numeric field rejects the text at once, but uses its part of the limit like any other field.
