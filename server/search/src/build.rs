@@ -46,6 +46,8 @@ struct Found {
     rank: usize,
     key: Arc<[u8]>,
     read: Read,
+    /// The number of indexes that cover the key.
+    covering: usize,
 }
 
 /// The walk must end, because another thread has advanced its pass, or because the indexes have changed.
@@ -65,7 +67,7 @@ impl Walk {
             let Some(sources) = allowance.draw(schema).filter(|_| self.is_member[rank]) else { continue };
             let read = Some(sources.and_then(|it| Document::of_sources(schema, stored, &it, |_| None)));
             self.found_bytes += pending_bytes(&read);
-            self.found.push(Found { rank, key: key.clone(), read });
+            self.found.push(Found { rank, key: key.clone(), read, covering: ranks.len() });
         }
         (last + 1) * VISITS_PER_KEY + (self.found_bytes - bytes_before) / BYTES_PER_VISIT
     }
@@ -193,11 +195,11 @@ impl Indexes {
         state.has_uncommitted |= walk.is_uncommitted;
         let is_growing = !walk.found.is_empty();
         walk.found_bytes = 0;
-        for Found { rank, key, read } in walk.found.drain(..) {
+        for Found { rank, key, read, covering } in walk.found.drain(..) {
             let entry =
                 state.entries.get_mut(&walk.catalog.schemas[rank].name).expect("no index was removed");
             debug_assert_eq!(entry.stage, Stage::Building(walk.id));
-            self.put(entry, &key, read);
+            self.put(entry, &key, read, covering);
         }
         while is_growing && self.index_bytes() > self.room_bytes() && self.abandon_largest(state, walk.id) {}
         match walk.next {

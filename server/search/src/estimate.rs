@@ -7,6 +7,7 @@ use holdfast_commands::context::DataContext;
 
 use crate::document::Document;
 use crate::index::{Index, Vocabulary};
+use crate::indexes::ALWAYS_LISTED_BYTES;
 use crate::schema::Schema;
 
 const SAMPLES: usize = 256;
@@ -32,7 +33,7 @@ pub(crate) fn least_bytes(DataContext { data, rng, .. }: &mut DataContext<'_, '_
             let document = value.and_then(|value| Document::read(schema, key, value, None)?.ok());
             sizes.push(document.as_ref().map_or(0, Document::memory_bytes) as f64);
             // A large document needs no postings when memory is short.
-            sample.put_within(schema, key, document, 0);
+            sample.put_within(schema, key, document, ALWAYS_LISTED_BYTES);
         });
         if sample.memory_bytes() > SAMPLED_BYTES_MAX {
             break;

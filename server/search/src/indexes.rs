@@ -27,6 +27,8 @@ use crate::sources::Failure;
 /// A write or the builder puts the documents that it has read into the indexes once they take this many
 /// bytes.
 pub(crate) const PENDING_BYTES_MAX: usize = 8 << 20;
+/// However short memory is, the postings of one key may take this many bytes in all indexes together.
+pub(crate) const ALWAYS_LISTED_BYTES: usize = 1 << 20;
 
 /// The indexes of a node.
 pub struct Indexes {
@@ -239,18 +241,21 @@ impl Indexes {
     }
 
     /// Puts the result of reading a key into an index. A key that cannot be indexed is removed from the
-    /// index, and counted as a failure.
-    pub(crate) fn put(&self, entry: &mut Entry, key: &[u8], read: Read) {
+    /// index, and counted as a failure. `covering` is the number of indexes that cover the key.
+    pub(crate) fn put(&self, entry: &mut Entry, key: &[u8], read: Read, covering: usize) {
         debug_assert!(entry.stage.follows_writes(), "an index in stage {:?} stays empty", entry.stage);
         if let Some(Err(failure)) = &read {
             entry.failures += 1;
             entry.last_failure = Some((shown(key), failure.to_string()));
             entry.has_crowded_out_keys |= *failure == Failure::CrowdedOut;
         }
-        // One document gets only a part of the remaining room, so that it leaves enough for other keys.
+        // All indexes of one key share a part of the remaining room, so that enough is left for other keys.
         let posting_bytes_max = match self.room_bytes() {
             u64::MAX => usize::MAX,
-            room_bytes => room_bytes.saturating_sub(self.index_bytes()) as usize / 4,
+            room_bytes => {
+                let left_bytes = room_bytes.saturating_sub(self.index_bytes()) as usize;
+                (left_bytes / 4).max(ALWAYS_LISTED_BYTES) / covering
+            }
         };
         let before = entry.index.memory_bytes() as u64;
         entry.index.put_within(&entry.schema, key, read.and_then(Result::ok), posting_bytes_max);

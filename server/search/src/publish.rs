@@ -85,6 +85,8 @@ struct Update<'c> {
     rank: usize,
     key: &'c [u8],
     read: Read,
+    /// The number of indexes that cover the key.
+    covering: usize,
 }
 
 /// The updates for the first keys of a list, and the keys that have not been read yet.
@@ -180,7 +182,7 @@ impl Indexes {
             let mut found = value.map(|value| {
                 (StoredKey { key, value, expiry_ms: keyspace.expiry_ms(key) }, Allowance::new(key, value))
             });
-            for rank in ranks {
+            for &rank in &ranks {
                 let schema = &catalog.schemas[rank];
                 let previous_in = |state: &State| {
                     let entry = state.entries.get(&schema.name)?;
@@ -201,7 +203,7 @@ impl Indexes {
                     )
                 });
                 bytes += pending_bytes(&read);
-                updates.push(Update { rank, key, read });
+                updates.push(Update { rank, key, read, covering: ranks.len() });
             }
         }
         Batch { updates, unread: keys }
@@ -209,7 +211,7 @@ impl Indexes {
 
     /// Puts an update into its index. The index is suspended if it makes all indexes exceed `bytes_max`.
     fn apply(&self, state: &mut State, update: Update<'_>, lsn: Option<Lsn>, bytes_max: u64) {
-        let (State { entries, catalog, passes, .. }, Update { rank, key, read }) = (state, update);
+        let (State { entries, catalog, passes, .. }, Update { rank, key, read, covering }) = (state, update);
         let entry = entries.get_mut(&catalog.schemas[rank].name).expect("the catalog lists the entries");
         debug_assert!(Arc::ptr_eq(&entry.schema, &catalog.schemas[rank]));
         if !entry.stage.follows_writes() {
@@ -217,7 +219,7 @@ impl Indexes {
         }
         // If the builder has not reached the key yet, it counts the failure. So the failure counts only once.
         let is_unread = passes.position(entry.stage).is_some_and(|next| next.slot < SlotId::from_key(key));
-        self.put(entry, key, read.filter(|read| read.is_ok() || !is_unread));
+        self.put(entry, key, read.filter(|read| read.is_ok() || !is_unread), covering);
         entry.lsn = entry.lsn.max(lsn.unwrap_or_default());
         if self.index_bytes() > bytes_max {
             self.clear(entry, Stage::Suspended, passes);

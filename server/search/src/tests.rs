@@ -90,8 +90,8 @@ fn the_index_finds_what_the_plain_evaluator_finds() {
         let (index, model, rng) = &mut *data.borrow_mut();
         let (key, text) = (rng.u8(..150).to_string(), (rng.u8(..4) > 0).then(|| random_document(rng)));
         let read = || text.as_ref().map(|text| document(&schema, &key, text));
-        // Some documents get no memory for their postings.
-        index.put_within(&schema, key.as_bytes(), read(), if rng.u8(..20) == 0 { 0 } else { usize::MAX });
+        // Some documents get little memory for their postings.
+        index.put_within(&schema, key.as_bytes(), read(), if rng.u8(..20) == 0 { 200 } else { usize::MAX });
         model.insert(key.clone(), read());
     };
     for round in 0..3000 {

@@ -88,6 +88,16 @@ fn a_long_text_is_found_although_memory_is_too_short_for_its_words() {
 }
 
 #[test]
+fn one_text_under_many_indexes_disables_none_of_them() {
+    let node = Node::temporary(SUITE.binary, &["--maxmemory", "16mb"]);
+    let mut client = node.client();
+    (0..100).for_each(|index| check(&mut client, &format!("FT.CREATE {index} SCHEMA body TEXT NOSTEM")));
+    let text = String::from_iter((0..8000).map(|it| format!("w{it} ")));
+    assert_eq!(client.call(&["HSET", "key", "body", &text]).flat(), "1");
+    (0..100).for_each(|index| check(&mut client, &format!("FT.SEARCH {index} w7 NOCONTENT => = 1 key")));
+}
+
+#[test]
 fn one_script_cannot_fill_the_memory_through_many_indexes() {
     let node = Node::temporary(SUITE.binary, &[]);
     let mut client = node.client();

@@ -28,9 +28,6 @@ pub(crate) use table::{Shared, Table};
 /// The keys are spread over this many hash tables, so that no single table takes long to resize.
 const KEY_TABLES: usize = 256;
 
-/// A document is always listed in the postings if that takes at most this many bytes.
-const ALWAYS_LISTED_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
-
 /// The contents of an index. Documents are numbered in the order in which their keys came in.
 #[derive(Default)]
 pub(crate) struct Index {
@@ -110,7 +107,7 @@ impl Index {
     /// Replaces the document that the index holds for `key`.
     ///
     /// Listing the words of a text in the postings can take twenty times as much memory as the text. If a
-    /// large document might need more than `posting_bytes_max` for that, it stays unlisted. Searches then
+    /// document might need more than `posting_bytes_max` for that, it stays unlisted. Searches then
     /// find the same documents, but take longer.
     pub fn put_within(
         &mut self,
@@ -148,7 +145,7 @@ impl Index {
         let listed_new = new.as_deref().filter(|new| {
             let added = changed_fields(schema, listed_old, Some(new)).map(|field| &new.values[field]);
             posting_bytes_max == usize::MAX
-                || added.map(Postings::bytes_max).sum::<usize>() <= posting_bytes_max.max(ALWAYS_LISTED_BYTES)
+                || added.map(Postings::bytes_max).sum::<usize>() <= posting_bytes_max
         });
         self.unlisted.extend((new.is_some() && listed_new.is_none()).then_some(number));
         for position in changed_fields(schema, listed_old, listed_new) {
