@@ -54,6 +54,9 @@ pub(crate) struct State {
     pub passes: Passes,
     /// A transaction or script has put its changes into the indexes, and may still be rolled back.
     pub has_uncommitted: bool,
+    /// The memory limit that applied to the first provisional changes of the running transaction or script.
+    /// It also applies to the later changes, or else each search in a script would raise the limit.
+    pub provisional_bytes_max: Option<u64>,
 }
 
 /// One index, and the state of its build.

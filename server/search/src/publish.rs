@@ -16,8 +16,8 @@ use crate::document::{Document, StoredKey};
 use crate::indexes::{Indexes, PENDING_BYTES_MAX, Position, Read, Stage, State, pending_bytes};
 use crate::sources::Allowance;
 
-/// One step may always add this many bytes to the indexes, even if they exceed their room. So ordinary writes
-/// never suspend an index.
+/// One command, transaction or script may always add this many bytes to the indexes, even if they exceed
+/// their room. So ordinary writes never suspend an index.
 const GROWTH_BYTES_MAX: u64 = 32 << 20;
 /// A write waits for the lock of the indexes to reuse fields only if they have this many bytes. Reading
 /// smaller fields again is better, because several writers can do that at the same time.
@@ -122,7 +122,8 @@ impl Indexer for Indexes {
         }
 
         // Step 3: change the contents of the indexes.
-        let bytes_max = self.room_bytes().max(self.index_bytes() + GROWTH_BYTES_MAX);
+        let bytes_max = state.provisional_bytes_max.take().unwrap_or(self.index_bytes() + GROWTH_BYTES_MAX);
+        let bytes_max = bytes_max.max(self.room_bytes());
         loop {
             batch.updates.into_iter().for_each(|update| self.apply(state, update, lsn, bytes_max));
             if batch.unread.is_empty() {
@@ -138,7 +139,10 @@ impl Indexer for Indexes {
         // Step 4: record whether other clients may see the indexes, and what their replies must wait for.
         match phase {
             Phase::Committed => {}
-            Phase::Provisional => state.has_uncommitted = true,
+            Phase::Provisional => {
+                state.has_uncommitted = true;
+                state.provisional_bytes_max = Some(bytes_max);
+            }
             Phase::Resolved(lsn) => state.resolve(lsn),
         }
         !state.entries.is_empty()

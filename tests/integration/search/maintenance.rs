@@ -97,8 +97,9 @@ fn one_text_under_many_indexes_disables_none_of_them() {
     (0..100).for_each(|index| check(&mut client, &format!("FT.SEARCH {index} w7 NOCONTENT => = 1 key")));
 }
 
-#[test]
-fn one_script_cannot_fill_the_memory_through_many_indexes() {
+/// Runs a script whose 1,200 small keys do not fit into all of the indexes 0 to 7. The script calls
+/// `after_write` after each key. Returns the node, and an index that does not fit.
+fn overfilled_by_script(after_write: &str) -> (Node, usize) {
     let node = Node::temporary(SUITE.binary, &[]);
     let mut client = node.client();
     let limit = client.info::<u64>("used_memory") + (2 << 20);
@@ -107,13 +108,25 @@ fn one_script_cannot_fill_the_memory_through_many_indexes() {
     for index in 0..8 {
         check(&mut client, &format!("FT.CREATE {index} SCHEMA{fields}\nFT.INFO {index} => num_docs 0"));
     }
-    check(&mut client, "EVAL for·i=1,1200·do·redis.call('HSET',i,'f0','tea')·end·return·1 0 => 1");
+    let script = format!("for·i=1,1200·do·redis.call('HSET',i,'f0','tea')·{after_write}·end·return·1");
+    check(&mut client, &format!("EVAL {script} 0 => = 1"));
     wait_until("the builds to end", || client.info::<u64>("search_indexes_building") == 0);
     assert!(client.info::<u64>("search_used_memory_indexes") < 2 * limit + (32 << 20));
     let answers = Vec::from_iter((0..8).map(|index| client.say(&format!("FT.SEARCH {index} * LIMIT 0 0"))));
     assert!(answers.iter().all(|it| it == "1200" || it.contains("does not fit")), "{answers:?}");
     assert!(answers.iter().any(|it| it == "1200"), "{answers:?}");
-    let failed = answers.iter().position(|it| it != "1200").unwrap();
+    (node, answers.iter().position(|it| it != "1200").unwrap())
+}
+
+#[test]
+fn a_script_cannot_fill_the_memory_by_searching_between_its_writes() {
+    overfilled_by_script("if·i%100==0·then·redis.pcall('FT.SEARCH',0,'*','LIMIT',0,0)·end");
+}
+
+#[test]
+fn one_script_cannot_fill_the_memory_through_many_indexes() {
+    let (node, failed) = overfilled_by_script("");
+    let mut client = node.client();
     let drops =
         (0..8).filter(|index| *index != failed).map(|index| format!("FT.DROPINDEX {index} => QUEUED\n"));
     check(&mut client, &format!("MULTI\n{}EXEC", String::from_iter(drops)));
