@@ -11,7 +11,9 @@ use holdfast_storage::slots::{LockedSlots, Slot};
 
 use crate::catalog::Catalog;
 use crate::document::{Document, StoredKey};
-use crate::indexes::{Indexes, PENDING_BYTES_MAX, Pass, PassId, Position, Read, Stage, State, pending_bytes};
+use crate::indexes::{
+    Indexes, PENDING_BYTES_MAX, Pass, PassId, Position, Read, Shortage, Stage, State, pending_bytes,
+};
 use crate::sources::Allowance;
 
 /// The approximate number of keys that the index builder reads each time it locks a slot.
@@ -81,13 +83,12 @@ impl Indexes {
             && self.state.read().entries.values().any(|entry| is_unbuilt(entry.stage))
     }
 
-    /// Whether an index that ignores writes should be built again. An index that was too large is retried
-    /// when clearly more memory is available.
+    /// Whether an index that ignores writes should be built again.
     fn may_resume(&self, stage: Stage) -> bool {
         match stage {
             Stage::Building(_) | Stage::Built => false,
             Stage::Suspended => true,
-            Stage::TooLarge(bytes) => self.room_bytes() > bytes + bytes / 4,
+            Stage::TooLarge(shortage) => shortage.may_be_over(self.room_bytes()),
         }
     }
 
@@ -226,7 +227,8 @@ impl Indexes {
         let Some(entry) = largest.filter(|entry| entry.index.memory_bytes() > 0) else { return false };
         let (name, bytes, room_bytes) = (&entry.schema.name, self.index_bytes(), self.room_bytes());
         tracing::error!(name, bytes, room_bytes, "an index does not fit into memory, and answers no search");
-        self.clear(entry, Stage::TooLarge(bytes), &mut state.passes);
+        let shortage = Shortage { bytes, room_bytes, writes_left: entry.index.statistics().documents / 4 };
+        self.clear(entry, Stage::TooLarge(shortage), &mut state.passes);
         true
     }
 }

@@ -84,9 +84,29 @@ pub(crate) enum Stage {
     /// The index is empty and ignores writes, because one transaction or script would have filled the memory
     /// through it. The builder starts again at its next turn.
     Suspended,
-    /// The index is empty and ignores writes, because all indexes together needed this many bytes, which was
-    /// more than the available memory.
-    TooLarge(u64),
+    /// The index is empty and ignores writes, because its build has run out of memory.
+    TooLarge(Shortage),
+}
+
+/// The state of the memory when the build of an index was stopped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Shortage {
+    /// The memory of all indexes together.
+    pub bytes: u64,
+    /// The memory that they were allowed to take.
+    pub room_bytes: u64,
+    /// How many more writes to the index's keys justify another build. Deleting a small key gives little
+    /// room, although the key may have needed a lot of memory in the index.
+    pub writes_left: u64,
+}
+
+impl Shortage {
+    /// Whether another build is worth its cost, now that the indexes may take `room_bytes`. A build that
+    /// fails fills the memory for a while, so each attempt needs more room than the previous one had.
+    pub fn may_be_over(self, room_bytes: u64) -> bool {
+        let gained_bytes = room_bytes.saturating_sub(self.room_bytes);
+        gained_bytes > if self.writes_left == 0 { 0 } else { self.bytes / 32 }
+    }
 }
 
 impl Stage {
@@ -192,13 +212,13 @@ impl Entry {
 
     /// Why the index cannot be searched until an operator acts, and the remedy.
     fn problem(&self) -> Option<(String, &'static str)> {
-        let Stage::TooLarge(bytes) = self.stage else { return None };
+        let Stage::TooLarge(Shortage { bytes, .. }) = self.stage else { return None };
         let what = format!(
             "the index '{}' does not fit into memory: building it stopped when all indexes together took \
              {bytes} bytes",
             shown(self.schema.name.as_bytes())
         );
-        Some((what, "raise maxmemory, or remove an index with FT.DROPINDEX"))
+        Some((what, "raise maxmemory, delete keys, or remove an index with FT.DROPINDEX"))
     }
 
     /// Checks that a search of this index would return complete results.

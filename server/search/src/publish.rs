@@ -218,6 +218,9 @@ impl Indexes {
         let (State { entries, catalog, passes, .. }, Update { rank, key, read, covering }) = (state, update);
         let entry = entries.get_mut(&catalog.schemas[rank].name).expect("the catalog lists the entries");
         debug_assert!(Arc::ptr_eq(&entry.schema, &catalog.schemas[rank]));
+        if let Stage::TooLarge(shortage) = &mut entry.stage {
+            shortage.writes_left = shortage.writes_left.saturating_sub(1);
+        }
         if !entry.stage.follows_writes() {
             return;
         }

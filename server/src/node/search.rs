@@ -269,6 +269,8 @@ impl Node {
         self.update_room_for_indexes();
         let is_due = || self.store.is_complete() && self.search.indexes.has_unbuilt();
         while is_due() && platform::monotonic_us() < deadline_us {
+            // `is_due` may have waited for a large write, which has made the room smaller.
+            self.update_room_for_indexes();
             let mut data = self.store.slots().lock(&[], now_ms, self.store.log(), scratch);
             if !self.search.indexes.build(&mut data, None, KEYS_AT_ONCE) || cfg!(feature = "simulation") {
                 break;

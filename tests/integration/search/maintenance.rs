@@ -124,6 +124,14 @@ fn a_script_cannot_fill_the_memory_by_searching_between_its_writes() {
 }
 
 #[test]
+fn an_index_that_did_not_fit_is_built_again_when_its_keys_are_deleted() {
+    let (node, failed) = overfilled_by_script("");
+    let mut client = node.client();
+    check(&mut client, "EVAL for·i=11,1200·do·redis.call('DEL',i)·end·return·1 0 => = 1");
+    check(&mut client, &format!("FT.SEARCH {failed} * LIMIT 0 0 => = 10"));
+}
+
+#[test]
 fn one_script_cannot_fill_the_memory_through_many_indexes() {
     let (node, failed) = overfilled_by_script("");
     let mut client = node.client();
