@@ -377,7 +377,9 @@ impl Indexes {
         }
         // What did not fit beside a removed index may fit now.
         for entry in entries.values_mut().filter(|_| !removed.is_empty()) {
-            if entry.has_crowded_out_keys || matches!(entry.stage, Stage::TooLarge(_)) {
+            let may_gain_keys =
+                entry.has_crowded_out_keys && removed.values().any(|old| old.schema.overlaps(&entry.schema));
+            if may_gain_keys || matches!(entry.stage, Stage::TooLarge(_)) {
                 self.rebuild(entry, passes);
             }
         }

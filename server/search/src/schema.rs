@@ -155,6 +155,12 @@ impl Schema {
     pub fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
     }
+
+    /// Whether a key can have a prefix of this index and a prefix of the other index.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let includes = |one: &Self, other: &Self| other.prefixes.iter().any(|it| one.covers(it.as_bytes()));
+        includes(self, other) || includes(other, self)
+    }
 }
 
 impl Field {

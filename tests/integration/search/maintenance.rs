@@ -71,6 +71,27 @@ fn older_indexes_use_the_limit_of_a_key_first_whenever_they_are_built() {
 }
 
 #[test]
+fn a_large_key_causes_no_build_when_an_index_of_other_keys_is_dropped() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let mut client = node.client();
+    let dialogue = "
+        FT.CREATE other PREFIX 1 other SCHEMA body TEXT
+        FT.CREATE old PREFIX 1 k SCHEMA body NUMERIC
+        FT.CREATE new PREFIX 1 key SCHEMA body TEXT
+        FT.INFO new => num_docs 0";
+    check(&mut client, dialogue);
+    client.call(&["HSET", "key", "body", &text_of(5)]);
+    // A build would count the key only once.
+    let dialogue = "
+        HINCRBY key views 1 => 1
+        FT.DROPINDEX other
+        FT.INFO new => hash_indexing_failures 2
+        FT.DROPINDEX old
+        FT.INFO new => num_docs 1";
+    check(&mut client, dialogue);
+}
+
+#[test]
 fn a_long_text_is_found_although_memory_is_too_short_for_its_words() {
     let node = Node::temporary(SUITE.binary, &["--maxmemory", "8mb"]);
     let mut client = node.client();
