@@ -206,9 +206,12 @@ impl Document {
         }
         let long_bytes = long_fields.iter().map(|number| sources[*number].bytes()).sum();
         let previous = if long_bytes == 0 { None } else { previous(long_bytes) };
+        // For the same reason, a vector of the wrong length must be noticed before a text is split.
+        long_fields.sort_by_key(|number| matches!(schema.fields[*number].kind, Kind::Text { .. }));
         for number in long_fields {
             store(number, reader.of_long_source(number, &sources[number], previous.as_deref()))?;
         }
+        reader.long_fields.sort_unstable_by_key(|field| field.number);
         Ok(Self {
             key: key.into(),
             number: 0,

@@ -190,6 +190,20 @@ fn an_update_keeps_the_long_fields_that_it_does_not_change_and_replaces_the_othe
 }
 
 #[test]
+fn a_vector_of_the_wrong_length_is_noticed_before_a_long_text_is_read() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let numbers = format!("[{}1]", "1,".repeat(100));
+    // Both fields are invalid, so the failure names the field that was read first.
+    let dialogue = format!(
+        r#"
+        FT.CREATE index ON JSON SCHEMA $.t TEXT $.v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2
+        JSON.SET key $ {{"t":{numbers},"v":{numbers}}}
+        FT.INFO index => in the field '$.v'"#
+    );
+    check(&mut node.client(), &dialogue);
+}
+
+#[test]
 fn a_vector_search_is_exact_while_its_results_change() {
     let node = Node::temporary(SUITE.binary, &WORKERS);
     let dialogue = "
