@@ -14,7 +14,7 @@ use crate::definitions::{Definitions, Part};
 use crate::estimate::least_bytes;
 use crate::options::{refused_in_known_words, shown, unsupported, utf8};
 use crate::query::Query;
-use crate::schema::{Field, Schema};
+use crate::schema::Schema;
 
 /// The maximum number of indexes. The test suite of redis-om alone creates more than 256.
 const INDEXES_MAX: usize = 4096;
@@ -85,7 +85,7 @@ fn check_memory(
 
 /// FT.ALTER index SCHEMA ADD field type [options] …
 ///
-/// The new fields are appended to the stored arguments of FT.CREATE, and the index is built again.
+/// The new fields are added to the stored arguments of FT.CREATE, and the index is built again.
 pub fn alter(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     context.check_on()?;
     let arguments = context.call.arguments;
@@ -99,19 +99,7 @@ pub fn alter(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     check_size(&definitions, added)?;
     let old = definitions.schema(&name).ok_or_else(unknown_index)??;
     let stored = definitions.words(&name).ok_or_else(unknown_index)?;
-    let words = Vec::from_iter(stored.iter().map(String::as_bytes).chain(added.iter().copied()));
-    // Parse the new fields alone, too. After the old fields, a word such as SORTABLE would be taken for an
-    // option of the last old field.
-    let head = ["ON", if old.is_of_json { "JSON" } else { "HASH" }, "SCHEMA"].map(str::as_bytes);
-    let alone = Schema::parse(&name, &[&head[..], added].concat())?;
-    let schema = Schema::parse(&name, &words)?;
-    let sources = |fields: &[Field]| Vec::from_iter(fields.iter().map(|field| field.source.clone()));
-    if sources(&schema.fields[old.fields.len()..]) != sources(&alone.fields) {
-        return Err(CommandError::err(format_args!(
-            "the field '{}' cannot be added first, because its name is also an option of the index's last field",
-            shown(added[0])
-        )));
-    }
+    let (words, schema) = with_fields(&old, &Vec::from_iter(stored.iter().map(String::as_bytes)), added)?;
     let state = context.indexes.state.read();
     let replaced_bytes = state.entries.get(&name).map_or(0, |entry| entry.index.memory_bytes() as u64);
     drop(state);
@@ -119,6 +107,39 @@ pub fn alter(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     definitions.replace_index(context.call.data, &name, as_json(&words)?)?;
     context.call.reply.ok();
     Ok(())
+}
+
+/// Adds fields to the `stored` arguments of FT.CREATE that define `old`. Returns the new arguments and their
+/// schema.
+///
+/// The new fields usually go last. They go first if a name would otherwise be read as an option of the last
+/// old field, for example `weight` after a TEXT field.
+fn with_fields<'w>(
+    old: &Schema,
+    stored: &[&'w [u8]],
+    added: &[&'w [u8]],
+) -> CommandResult<(Vec<&'w [u8]>, Schema)> {
+    let (options, old_fields) = stored.split_at(old.first_field_position);
+    let new = Schema::parse(&old.name, &[options, added].concat())?;
+    let consists_of = |schema: &Schema, first: &Schema, second: &Schema| {
+        let expected = first.fields.iter().chain(&second.fields).map(|field| &field.source);
+        schema.fields.iter().map(|field| &field.source).eq(expected)
+    };
+    let words = [stored, added].concat();
+    if let Ok(schema) = Schema::parse(&old.name, &words)
+        && consists_of(&schema, old, &new)
+    {
+        return Ok((words, schema));
+    }
+    let words = [options, added, old_fields].concat();
+    let schema = Schema::parse(&old.name, &words)?;
+    if consists_of(&schema, &new, old) {
+        return Ok((words, schema));
+    }
+    Err(CommandError::err(format_args!(
+        "the field '{}' cannot be added first, because its name is also an option of the index's last field",
+        shown(added[0])
+    )))
 }
 
 /// Returns the index definitions, and the name of the index that `name` refers to, if the client may read the

@@ -29,6 +29,8 @@ pub(crate) struct Schema {
     /// Whether a search may use HIGHLIGHT and SUMMARIZE. NOHL forbids them.
     pub allows_excerpts: bool,
     pub fields: Vec<Field>,
+    /// The position at which the fields begin in the arguments that the schema was parsed from.
+    pub first_field_position: usize,
 }
 
 pub(crate) struct Field {
@@ -105,6 +107,7 @@ impl Schema {
             language: Language::ENGLISH,
             allows_excerpts: true,
             fields: Vec::new(),
+            first_field_position: 0,
         };
         let texts = |list: OptionReader<'_>| {
             CommandResult::<Vec<_>>::from_iter(list.rest().iter().map(|word| utf8(word).map(str::to_owned)))
@@ -130,6 +133,7 @@ impl Schema {
                 _ => return Err(unsupported(word, "in FT.CREATE")),
             }
         }
+        schema.first_field_position = arguments.len() - options.rest().len();
         schema.prefixes.extend(schema.prefixes.is_empty().then(String::new));
         while !options.rest().is_empty() && schema.fields.len() < FIELDS_MAX {
             let field = Field::parse(&mut options, schema.is_of_json)?;

@@ -251,16 +251,19 @@ fn ft_alter_adds_fields_for_existing_keys_and_keeps_aliases() {
     let dialogue = "
         FT.CREATE shop PREFIX 1 item: SCHEMA kind TAG
         FT.ALIASADD store shop
-        HSET item:1 kind tea price 4 name leaves => 3
+        HSET item:1 kind tea price 4 name leaves weight 2 => 4
         FT.ALTER none SCHEMA ADD price NUMERIC => Unknown Index name
         FT.ALTER shop SCHEMA ADD kind TEXT => Duplicate field
         FT.ALTER shop SCHEMA ADD SORTABLE NOINDEX => not supported
-        FT.ALTER shop SCHEMA ADD noindex AS tag TAG => ERR
         FT.ALTER shop SKIPINITIALSCAN SCHEMA ADD price NUMERIC => not supported
         MULTI
         FT.ALTER store SCHEMA ADD price NUMERIC SORTABLE name AS title TEXT => QUEUED
         FT.SEARCH shop @price:[4·4] NOCONTENT => QUEUED
         EXEC => = OK 1 item:1
+        FT.ALTER shop SCHEMA ADD weight NUMERIC
+        FT.SEARCH shop @weight:[2·2] NOCONTENT => = 1 item:1
+        FT.ALTER shop SCHEMA ADD noindex AS tag TAG
+        FT.ALTER shop SCHEMA ADD sortable NUMERIC => ERR
         ACL SETUSER other on nopass +@search ~other:*
         AUTH other any
         FT.ALTER shop SCHEMA ADD colour TAG => NOPERM";
