@@ -11,7 +11,7 @@ use holdfast_storage::mutation::{DeleteReason, Mutation};
 
 use crate::context::SearchContext;
 use crate::definitions::{Definitions, Part};
-use crate::estimate::least_bytes;
+use crate::estimate::excessive_bytes;
 use crate::options::{refused_in_known_words, shown, unsupported, utf8};
 use crate::query::Query;
 use crate::schema::Schema;
@@ -73,10 +73,10 @@ fn check_memory(
     replaced_bytes: u64,
 ) -> CommandResult {
     let free = context.free_bytes.saturating_add(replaced_bytes);
-    let needed = if free == u64::MAX { 0 } else { least_bytes(context.call, schema) };
-    if needed <= free {
+    if free == u64::MAX {
         return Ok(());
     }
+    let Some(needed) = excessive_bytes(context.call, schema, free) else { return Ok(()) };
     let text = format!(
         "OOM the index would take at least {needed} bytes, but only {free} are left below 'maxmemory'"
     );

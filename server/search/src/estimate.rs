@@ -16,13 +16,31 @@ const SAMPLED_BYTES_MAX: usize = 16 << 20;
 /// The part of the extrapolated size that is taken as certain.
 const CERTAIN_PART: f64 = 0.9;
 
-/// A number of bytes that the index is very likely to take at least.
-pub(crate) fn least_bytes(DataContext { data, rng, .. }: &mut DataContext<'_, '_>, schema: &Schema) -> u64 {
+/// A number of bytes that the index is very likely to take at least, if that is more than `free_bytes`.
+pub(crate) fn excessive_bytes(
+    call: &mut DataContext<'_, '_>,
+    schema: &Schema,
+    free_bytes: u64,
+) -> Option<u64> {
+    if least_bytes(call, schema, SAMPLES) <= free_bytes {
+        return None;
+    }
+    // A small sample often misses that texts repeat. If each text occurs twice, a sample of this size is
+    // expected to contain more than a hundred pairs of equal texts.
+    let samples = SAMPLES.max(16 * (call.data.key_count() as f64).sqrt() as usize);
+    Some(least_bytes(call, schema, samples)).filter(|bytes| *bytes > free_bytes)
+}
+
+fn least_bytes(
+    DataContext { data, rng, .. }: &mut DataContext<'_, '_>,
+    schema: &Schema,
+    samples: usize,
+) -> u64 {
     let mut sample = Index::default();
     let mut drawn = foldhash::HashSet::<Box<[u8]>>::default();
     // For each distinct key of the sample, the memory of its document. That is 0 if it is not in the index.
     let mut sizes = Vec::new();
-    for _ in 0..SAMPLES {
+    for _ in 0..samples {
         let Some(id) = data.slot_of_random_key(rng) else { break };
         data.visit(id, |keys| {
             let Some(key) = keys.random_key(rng, data.now_ms()).filter(|key| drawn.insert((*key).into()))
@@ -60,16 +78,14 @@ fn extrapolate(sample: &Index, sizes: &[f64], keys: f64) -> f64 {
 }
 
 /// The memory of the distinct terms in `keys` keys, given the terms in `drawn` of these keys. The terms that
-/// were seen only once or twice give a lower bound on the terms that were not seen (Chao, 1987), and show how
-/// fast further keys reveal them (Colwell and others, 2012).
+/// were seen only once or twice give a lower bound on the terms that were not seen (Chao and Lin, 2012).
 fn vocabulary_bytes(vocabulary: &Vocabulary, drawn: f64, keys: f64) -> f64 {
     let (once, twice) = (vocabulary.in_one_document as f64, vocabulary.in_two_documents as f64);
-    if once == 0.0 {
+    if once == 0.0 || keys <= drawn {
         return vocabulary.bytes as f64;
     }
-    let unseen = once * once / (2.0 * twice + 0.01);
-    let revealed = unseen * (1.0 - (1.0 - once / (drawn * unseen + once)).powf(keys - drawn));
-    vocabulary.bytes as f64 * (1.0 + revealed / vocabulary.terms as f64)
+    let unseen = once * once / (2.0 * twice + once * drawn / (keys - drawn));
+    vocabulary.bytes as f64 * (1.0 + unseen / vocabulary.terms as f64)
 }
 
 #[cfg(test)]

@@ -234,15 +234,21 @@ fn a_vector_search_is_exact_while_its_results_change() {
 
 #[test]
 fn an_index_that_has_fitted_into_memory_can_be_created_again() {
-    let node = Node::temporary(SUITE.binary, &[]);
-    let mut client = node.client();
-    let fill = "for·i=1,4000·do·local·t={}·for·j=1,10·do·t[j]='w'..math.random(5000)·end·\
-                redis.call('HSET',i,'body',table.concat(t,'·'))·end·return·1";
-    let create = "FT.CREATE index SCHEMA body TEXT NOSTEM";
-    check(&mut client, &format!("EVAL {fill} 0 => 1\n{create}\nFT.INFO index => num_docs 4000"));
-    let limit = client.info::<u64>("used_memory") + 100_000;
-    check(&mut client, &format!("CONFIG SET maxmemory {limit}\nFT.DROPINDEX index\n{create}"));
-    check(&mut client, "FT.SEARCH index * LIMIT 0 0 => = 4000");
+    // In the second case, each text occurs twice, and different texts have no word in common.
+    for word in ["math.random(5000)", "(i%3000*10+j)"] {
+        let node = Node::temporary(SUITE.binary, &[]);
+        let mut client = node.client();
+        let fill = format!(
+            "for·i=1,6000·do·local·t={{}}·for·j=1,10·do·t[j]='w'..{word}·end·\
+             redis.call('HSET',i,'body',table.concat(t,'·'))·end·return·1"
+        );
+        let create = "FT.CREATE index SCHEMA body TEXT NOSTEM";
+        check(&mut client, &format!("EVAL {fill} 0 => 1\n{create}\nFT.INFO index => num_docs 6000"));
+        let limit = client.info::<u64>("used_memory") + 100_000;
+        check(&mut client, &format!("CONFIG SET maxmemory {limit}"));
+        (0..10).for_each(|_| check(&mut client, &format!("FT.DROPINDEX index\n{create}")));
+        check(&mut client, "FT.SEARCH index * LIMIT 0 0 => = 6000");
+    }
 }
 
 #[test]
