@@ -20,7 +20,7 @@ use crate::sources::Allowance;
 const KEYS_PER_VISIT: usize = if cfg!(test) { 2 } else { 64 };
 /// The builder counts its work in visits of empty slots. Reading a small key takes as long as this many.
 const VISITS_PER_KEY: usize = 8;
-/// Making this many bytes of documents counts as one visit.
+/// Making this many bytes of documents counts as one visit. So does each word of a text.
 const BYTES_PER_VISIT: usize = 1024;
 
 /// One thread's work on a pass.
@@ -62,16 +62,17 @@ impl Walk {
         let Some(last) = ranks.iter().rposition(|rank| self.is_member[*rank]) else { return VISITS_PER_KEY };
         let mut allowance = Allowance::new(stored.key, stored.value);
         let key = Arc::<[u8]>::from(stored.key);
-        let bytes_before = self.found_bytes;
+        let (bytes_before, mut words) = (self.found_bytes, 0);
         for &rank in &ranks[..=last] {
             // An older index uses its part of the allowance even if this pass does not build it.
             let schema = &self.catalog.schemas[rank];
             let Some(sources) = allowance.draw(schema).filter(|_| self.is_member[rank]) else { continue };
             let read = Some(sources.and_then(|it| Document::of_sources(schema, stored, &it, |_| None)));
             self.found_bytes += pending_bytes(&read);
+            words += read.iter().flatten().map(|document| document.words).sum::<usize>();
             self.found.push(Found { rank, key: key.clone(), read, covering: ranks.len() });
         }
-        (last + 1) * VISITS_PER_KEY + (self.found_bytes - bytes_before) / BYTES_PER_VISIT
+        (last + 1) * VISITS_PER_KEY + (self.found_bytes - bytes_before) / BYTES_PER_VISIT + words
     }
 }
 

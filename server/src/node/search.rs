@@ -447,6 +447,16 @@ mod tests {
     }
 
     #[test]
+    fn a_search_that_waits_for_an_index_of_long_texts_reads_only_a_few_of_them_on_its_worker() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        (0..200).for_each(|key| drop(client.call(&format!("HSET {key} body {}", "tea,".repeat(1000)))));
+        client.call("FT.CREATE index SCHEMA body TEXT");
+        assert!(matches!(client.request("FT.INFO index"), Outcome::RetryAfter(_)));
+        assert!(test.node.search.indexes.statuses()[0].documents < 50);
+    }
+
+    #[test]
     fn a_search_waits_until_its_index_is_built_also_in_a_script() {
         let test = TestNode::standalone();
         let mut client = test.client();
