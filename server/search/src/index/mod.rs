@@ -88,6 +88,7 @@ impl Index {
     pub fn settle(&self, candidates: &mut RoaringBitmap, watch: &Watch, now_ms: u64) -> RoaringBitmap {
         let changed = std::mem::take(&mut *watch.lock());
         *candidates -= &changed;
+        debug_assert!(candidates.is_subset(&self.all), "the watch has noted every deletion");
         let doubtful = (changed & &self.all) | self.due(now_ms) | &self.unlisted;
         *candidates |= &doubtful;
         doubtful
