@@ -13,7 +13,7 @@ use crate::deadline::Deadline;
 use crate::definitions::FIRST_SLOT;
 use crate::indexes::{Entry, Indexes, Stage, State};
 use crate::options::{refused_in_known_words, shown};
-use crate::query::{Limit, Query, Work};
+use crate::query::{Limit, Settings, Work};
 use crate::schema::Schema;
 
 /// If an index is still being built, a command adds about this many keys to the index itself, and then waits
@@ -53,13 +53,11 @@ pub(crate) fn no_such_index(name: &[u8]) -> CommandError {
 }
 
 impl<'a> SearchContext<'a, '_, '_> {
-    /// Starts the query's TIMEOUT. If it was started before, checks that it has not run out.
-    pub(crate) fn start_timeout(&self, query: &Query) -> CommandResult {
-        match self.deadline.get() {
-            Some(deadline) => deadline.check()?,
-            None => self.deadline.set(query.timeout_ms.map(Deadline::after_ms)),
-        }
-        Ok(())
+    /// The settings into which the command reads the options of its query. Fails if an earlier attempt has
+    /// started a TIMEOUT that has run out since.
+    pub(crate) fn query_settings(&self) -> CommandResult<Settings<'a>> {
+        self.deadline.get().map_or(Ok(()), Deadline::check)?;
+        Ok(Settings::of_request(self.limit, self.deadline))
     }
 
     /// A budget for work on `bytes` bytes of memory, which also ends at the request's deadline.

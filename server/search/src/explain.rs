@@ -31,7 +31,8 @@ pub fn explaincli(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
 fn plan_of(context: &mut SearchContext<'_, '_, '_>) -> CommandResult<String> {
     let arguments = context.call.arguments;
     let schema = context.schema(arguments[1])?.ok_or_else(|| no_such_index(arguments[1]))?;
-    let query = parse_search(arguments[2], OptionReader::new(&arguments[3..]), &schema)?;
+    let options = OptionReader::new(&arguments[3..]);
+    let query = parse_search(arguments[2], options, context.query_settings()?, &schema)?;
     let mut plan = String::new();
     Outline::of(&query, &schema)?.write_lines(0, &mut plan);
     Ok(plan)

@@ -298,8 +298,7 @@ impl SearchContext<'_, '_, '_> {
         self.at_one_moment_for_all(schema, [query], wanted, |[moment], call| work(moment, call))
     }
 
-    /// As [`Self::at_one_moment`], with the matches of several queries at the same point in time. The TIMEOUT
-    /// of the first query applies to all.
+    /// As [`Self::at_one_moment`], with the matches of several queries at the same point in time.
     pub(crate) fn at_one_moment_for_all<R, const N: usize>(
         &mut self,
         schema: &Arc<Schema>,
@@ -307,7 +306,6 @@ impl SearchContext<'_, '_, '_> {
         wanted: usize,
         mut work: impl FnMut(&[Moment<'_>; N], &mut DataContext<'_, '_>) -> Result<R, Stop>,
     ) -> CommandResult<R> {
-        self.start_timeout(queries[0])?;
         let reply_start = self.call.reply.position();
         let mut clock = if self.origin.is_some() || self.call.data.holds_any() {
             Clock::Frozen(self.call.data.now_ms())

@@ -57,8 +57,13 @@ pub fn search(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
 }
 
 /// Checks the query and the options of a search, and returns the query.
-pub(crate) fn parse_search(text: &[u8], options: OptionReader<'_>, schema: &Schema) -> CommandResult<Query> {
-    Request::parse(text, options, schema).map(|request| request.query)
+pub(crate) fn parse_search(
+    text: &[u8],
+    options: OptionReader<'_>,
+    settings: Settings<'_>,
+    schema: &Schema,
+) -> CommandResult<Query> {
+    Request::parse(text, options, settings, schema).map(|request| request.query)
 }
 
 /// Searches the index that the command names in its first argument, and writes the reply.
@@ -70,7 +75,7 @@ pub(crate) fn run_search(
 ) -> CommandResult {
     let index = context.call.arguments[1];
     let schema = context.schema(index)?.ok_or_else(|| no_such_index(index))?;
-    let request = Request::parse(text, options, &schema)?;
+    let request = Request::parse(text, options, context.query_settings()?, &schema)?;
     profiler.end_parsing();
     let wanted = match (request.page.is_empty(), &request.order) {
         (true, _) => 0,
@@ -93,8 +98,12 @@ pub(crate) fn run_search(
 }
 
 impl<'a> Request<'a> {
-    fn parse(text: &'a [u8], mut options: OptionReader<'a>, schema: &'a Schema) -> CommandResult<Self> {
-        let mut settings = Settings::default();
+    fn parse(
+        text: &'a [u8],
+        mut options: OptionReader<'a>,
+        mut settings: Settings<'a>,
+        schema: &'a Schema,
+    ) -> CommandResult<Self> {
         let mut page = 0..10;
         let mut sorted_by = None;
         let mut returned = None;

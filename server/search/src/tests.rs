@@ -238,6 +238,22 @@ fn work_that_was_paid_in_advance_still_ends_at_the_deadline() {
 }
 
 #[test]
+fn parsing_a_long_query_leaves_the_worker_and_ends_at_the_deadline() {
+    let parsed = |limit, deadline, text: &str| {
+        let deadline = std::cell::Cell::new(deadline);
+        let query = Settings::of_request(limit, &deadline).parse(text.as_bytes(), &schema());
+        query.map_or_else(|error| error.to_string(), |_| "parsed".to_owned())
+    };
+    let (brief, passed) = (Limit::Brief(50_000), Some(crate::Deadline::after_ms(0)));
+    assert_eq!(parsed(brief, passed, "dog @t:{a}"), "parsed");
+    for text in ["dog ".repeat(2000), format!("@t:{{{}a}}", "a|".repeat(2000)), " ".repeat(60_000)] {
+        assert!(parsed(brief, None, &text).contains("separate thread"));
+        assert_eq!(parsed(Limit::Usual, passed, &text), "Timeout limit was reached");
+        assert_eq!(parsed(Limit::Usual, None, &text), "parsed");
+    }
+}
+
+#[test]
 fn the_definitions_are_in_the_first_slot() {
     assert_eq!(SlotId::from_key(crate::definitions::KEY), crate::definitions::FIRST_SLOT);
 }

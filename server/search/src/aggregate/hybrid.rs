@@ -76,7 +76,7 @@ pub fn hybrid(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let began_ns = clock::monotonic_ns();
     let arguments = context.call.arguments;
     let schema = context.schema(arguments[1])?.ok_or_else(|| no_such_index(arguments[1]))?;
-    let request = Request::parse(OptionReader::new(&arguments[2..]), &schema)?;
+    let request = Request::parse(OptionReader::new(&arguments[2..]), context.query_settings()?, &schema)?;
     let memory = RowMemory::new(context.indexes, context.free_bytes);
     let queries = [&request.plan.query, &request.vector_query];
     let rows = context.at_one_moment_for_all(&schema, queries, usize::MAX, |[text, vector], call| {
@@ -103,7 +103,7 @@ pub fn hybrid(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
 
 /// Parses the arguments of FT.HYBRID after the index, for a fuzzer.
 pub(super) fn check(options: OptionReader<'_>, schema: &Schema) -> CommandResult {
-    Request::parse(options, schema).map(drop)
+    Request::parse(options, Settings::default(), schema).map(drop)
 }
 
 fn expect(options: &mut OptionReader<'_>, keyword: &str) -> CommandResult {
@@ -254,8 +254,12 @@ impl<'a> Combine<'a> {
 }
 
 impl<'a> Request<'a> {
-    fn parse(mut options: OptionReader<'a>, schema: &'a Schema) -> CommandResult<Self> {
-        let mut settings = Settings::in_dialect_2();
+    fn parse(
+        mut options: OptionReader<'a>,
+        settings: Settings<'a>,
+        schema: &'a Schema,
+    ) -> CommandResult<Self> {
+        let mut settings = settings.in_dialect_2();
         expect(&mut options, "SEARCH")?;
         let text = options.value_of("SEARCH")?;
         let mut text_score_name = None;

@@ -31,6 +31,7 @@ use crate::context::{SearchContext, no_such_index};
 use crate::cursors::Cursor;
 use crate::options::{SearchOptions, refused_in_known_words, unsupported};
 use crate::profiler::Profiler;
+use crate::query::Settings;
 use crate::row_memory::{RowMemory, share_of_maxmemory};
 use crate::schema::Schema;
 pub use hybrid::hybrid;
@@ -56,7 +57,7 @@ pub(crate) fn run_aggregation(
 ) -> CommandResult {
     let index = context.call.arguments[1];
     let schema = context.schema(index)?.ok_or_else(|| no_such_index(index))?;
-    let plan = Plan::parse(text, options, &schema)?;
+    let plan = Plan::parse(text, options, context.query_settings()?, &schema)?;
     profiler.end_parsing();
     let wanted = match plan.steps.first() {
         Some(Step::Limit(skipped, kept)) => skipped.saturating_add(*kept),
@@ -120,7 +121,7 @@ pub fn check_aggregation(definition: &[&[u8]], arguments: &[&[u8]]) -> CommandRe
     if arguments.first() == Some(&&b"SEARCH"[..]) {
         return hybrid::check(options, &schema);
     }
-    Plan::parse(options.value_of("FT.AGGREGATE")?, options, &schema).map(drop)
+    Plan::parse(options.value_of("FT.AGGREGATE")?, options, Settings::default(), &schema).map(drop)
 }
 
 /// FT.CURSOR READ index cursor [COUNT count], and FT.CURSOR DEL index cursor

@@ -178,8 +178,12 @@ impl<'a> Plan<'a> {
     }
 
     /// Reads the query and the further arguments of FT.AGGREGATE.
-    pub fn parse(text: &'a [u8], mut options: OptionReader<'a>, schema: &'a Schema) -> CommandResult<Self> {
-        let mut settings = Settings::default();
+    pub fn parse(
+        text: &'a [u8],
+        mut options: OptionReader<'a>,
+        mut settings: Settings<'a>,
+        schema: &'a Schema,
+    ) -> CommandResult<Self> {
         let mut given = GivenSteps::default();
         let mut cursor = None;
         let mut has_scores = false;

@@ -3,6 +3,7 @@
 //! In dialect 2 a space binds tighter than `|`, and a field or a `-` applies to the next word. In dialect 1
 //! `|` binds tighter, but plain words that follow each other count as one.
 
+use std::cell::Cell;
 use std::fmt::Display;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::rc::Rc;
@@ -13,8 +14,10 @@ use holdfast_protocol::command_table::arguments::{OptionReader, is};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::number::{parse_f64, parse_i64};
 
+use super::evaluate::{Limit, Work};
 use super::syntax::{Condition, Pattern, Probe, Query, Scorer, Words};
 use super::tokens::{Tokens, unescaped};
+use crate::deadline::Deadline;
 use crate::document::normal_tag;
 use crate::language::Language;
 use crate::options::{SearchOptions, shown, unsupported};
@@ -25,10 +28,14 @@ use crate::words::{is_in_word, lower_case, words};
 const DEPTH_MAX: usize = 64;
 /// Maximum size of a query in bytes, with each parameter counted as often as it is used.
 const BYTES_MAX: usize = 4 << 20;
+/// The cost of reading a word or a tag, in steps of [`Work`]. Each byte costs one more step.
+const WORD_STEPS: usize = 40;
 
 /// The options of FT.SEARCH and FT.AGGREGATE that concern the query.
 #[derive(Default)]
 pub(crate) struct Settings<'a> {
+    /// The limit and the deadline of the request. They apply to parsing too, because a query can be long.
+    request: Option<(Limit<'a>, &'a Cell<Option<Deadline>>)>,
     parameters: HashMap<&'a [u8], &'a [u8]>,
     is_dialect_2: bool,
     /// Words are not stemmed.
@@ -46,9 +53,22 @@ pub(crate) struct Settings<'a> {
 }
 
 impl<'a> Settings<'a> {
+    /// The settings of a request before its options are read. [`Self::parse`] sets `deadline` if the request
+    /// has a TIMEOUT, unless an earlier attempt has set it.
+    pub fn of_request(limit: Limit<'a>, deadline: &'a Cell<Option<Deadline>>) -> Self {
+        Self { request: Some((limit, deadline)), ..Self::default() }
+    }
+
     /// The settings of a command that has no option DIALECT.
-    pub fn in_dialect_2() -> Self {
-        Self { is_dialect_2: true, ..Self::default() }
+    pub fn in_dialect_2(self) -> Self {
+        Self { is_dialect_2: true, ..self }
+    }
+
+    /// Starts the TIMEOUT, and returns the budget for parsing a query.
+    fn start_work(&self) -> Work<'a> {
+        let Some((limit, deadline)) = self.request else { return Work::new(Limit::Usual, 0) };
+        deadline.set(deadline.get().or_else(|| self.timeout_ms.map(Deadline::after_ms)));
+        Work::new(limit, 0).until(deadline.get())
     }
 
     /// Reads the option `word` and its arguments.
@@ -115,6 +135,7 @@ impl<'a> Settings<'a> {
             distances: Vec::new(),
             depth: 0,
             bytes: 0,
+            work: self.start_work(),
         };
         parser.count(self.text_fields.len() * schema.fields.len())?;
         let named =
@@ -143,7 +164,6 @@ impl<'a> Settings<'a> {
                     condition,
                     nearest,
                     distances: parser.distances,
-                    timeout_ms: self.timeout_ms,
                     scorer: self.scorer()?,
                 })
             }
@@ -165,6 +185,7 @@ struct Parser<'p, 'a> {
     distances: Vec<(Vec<u8>, Rc<Probe>)>,
     depth: usize,
     bytes: usize,
+    work: Work<'a>,
 }
 
 fn joined(mut parts: Vec<Condition>, join: fn(Vec<Condition>) -> Condition) -> Option<Condition> {
@@ -199,7 +220,7 @@ impl<'a> Parser<'_, 'a> {
                 "a query may take at most {BYTES_MAX} bytes, including its parameters"
             )))
         } else {
-            Ok(())
+            self.work.afford(bytes, 1)
         }
     }
 
@@ -403,6 +424,7 @@ impl<'a> Parser<'_, 'a> {
 
     /// A word or a parameter, with any stars or percent signs around it.
     fn word(&mut self) -> Parsed {
+        self.work.afford(1, WORD_STEPS)?;
         let is_wildcard = matches!(self.tokens.0, [b'w', rest @ ..]
             if rest.starts_with(b"'") && Tokens(rest).quoted(b'\'').is_some());
         if self.settings.is_dialect_2 && is_wildcard {
@@ -508,6 +530,7 @@ impl<'a> Parser<'_, 'a> {
         let field = self.of_kind(field, "TAG")?;
         let mut any = Vec::new();
         loop {
+            self.work.afford(1, WORD_STEPS)?;
             let start = self.tokens.0;
             let before = self.tokens.takes("*");
             let (before, tag, after) = match self.quoted() {

@@ -15,8 +15,6 @@ pub(crate) struct Query {
     pub nearest: Option<(usize, Rc<Probe>)>,
     /// The distances that a command can return, by name.
     pub distances: Vec<(Vec<u8>, Rc<Probe>)>,
-    /// The value of TIMEOUT, unless it is absent or 0.
-    pub timeout_ms: Option<u64>,
     pub scorer: Scorer,
     /// The result of [`Condition::is_scored`], which is needed for each document.
     pub is_scored: bool,
@@ -63,8 +61,8 @@ impl Scorer {
 impl Query {
     /// The query that matches every document.
     pub fn everything() -> Self {
-        let (nearest, distances, timeout_ms, scorer, is_scored) = Default::default();
-        Self { condition: Condition::EVERYTHING, nearest, distances, timeout_ms, scorer, is_scored }
+        let (nearest, distances, scorer, is_scored) = Default::default();
+        Self { condition: Condition::EVERYTHING, nearest, distances, scorer, is_scored }
     }
 
     /// Whether the matching documents can get different scores.
