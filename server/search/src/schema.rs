@@ -203,7 +203,8 @@ impl Field {
                 },
             }
         }
-        if flags.contains(&Flag::Sortable) && (is_of_json || matches!(kind, Kind::Numeric)) {
+        let keeps_case = is_of_json || matches!(kind, Kind::Numeric) || flags.contains(&Flag::CaseSensitive);
+        if flags.contains(&Flag::Sortable) && keeps_case {
             flags.push(Flag::Unnormalized);
         }
         let path = is_of_json.then(|| Path::parse(source.as_bytes())).transpose();

@@ -106,7 +106,7 @@ impl<'a> Request<'a> {
     ) -> CommandResult<Self> {
         let mut page = 0..10;
         let mut sorted_by = None;
-        let mut returned = None;
+        let mut returned = Vec::new();
         let mut has_scores = false;
         let mut has_contents = true;
         let mut excerpts = Excerpts::default();
@@ -116,7 +116,7 @@ impl<'a> Request<'a> {
                 b"WITHSCORES" => has_scores = true,
                 // These options are ignored, because the number of matches is always exact.
                 b"WITHCOUNT" | b"WITHOUTCOUNT" => {}
-                b"RETURN" => returned = Some(options.list("RETURN")?),
+                b"RETURN" => returned.push(options.list("RETURN")?),
                 b"HIGHLIGHT" => excerpts.read_highlight(&mut options, schema)?,
                 b"SUMMARIZE" => excerpts.read_summarize(&mut options, schema)?,
                 b"FILTER" => settings.filters.push(options.several("FILTER", 3)?),
@@ -148,29 +148,24 @@ impl<'a> Request<'a> {
             }
             None => None,
         };
-        let is_whole = returned.is_none();
+        let is_whole = returned.is_empty();
         let mut names = Vec::new();
-        match &mut returned {
-            Some(list) => {
-                while let Some(name) = list.next_word() {
-                    let name = name.strip_prefix(b"@").unwrap_or(name);
-                    names.push((list.alias()?.map_or(name, str::as_bytes), name));
-                }
+        for mut list in returned {
+            while let Some(name) = list.next_word() {
+                let name = name.strip_prefix(b"@").unwrap_or(name);
+                names.push((list.alias()?.map_or(name, str::as_bytes), name));
             }
-            None => {
-                // The reply includes the SORTBY field. It need not be added for a hash, whose fields are all
-                // returned anyway, unless the index gives the field an alias.
-                let is_alias = |name| {
-                    schema
-                        .field(name)
-                        .is_some_and(|position| schema.fields[position].source.as_bytes() != name)
-                };
-                let sorted =
-                    sorted_by.map(|(name, _)| name).filter(|name| schema.is_of_json || is_alias(*name));
-                names.extend(
-                    query.distances.iter().map(|(name, _)| &name[..]).chain(sorted).map(|name| (name, name)),
-                );
-            }
+        }
+        if is_whole {
+            // The reply includes the SORTBY field. It need not be added for a hash, whose fields are all
+            // returned anyway, unless the index gives the field an alias.
+            let is_alias = |name| {
+                schema.field(name).is_some_and(|position| schema.fields[position].source.as_bytes() != name)
+            };
+            let sorted = sorted_by.map(|(name, _)| name).filter(|name| schema.is_of_json || is_alias(*name));
+            names.extend(
+                query.distances.iter().map(|(name, _)| &name[..]).chain(sorted).map(|name| (name, name)),
+            );
         }
         if names.len() > PROPERTIES_MAX {
             return Err(CommandError::err(format_args!("RETURN may name at most {PROPERTIES_MAX} fields")));

@@ -270,6 +270,20 @@ fn older_forms_and_corners_of_queries_are_answered_as_by_the_search_module() {
 }
 
 #[test]
+fn an_option_keeps_its_effect_beside_other_options() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let dialogue = "
+        FT.CREATE i SCHEMA t TAG CASESENSITIVE SORTABLE x TEXT y TEXT
+        HSET a t Tea x green => 2
+        HSET b t tea y green => 2
+        FT.AGGREGATE i * GROUPBY 1 @t SORTBY 1 @t => = 2 t Tea t tea
+        FT.SEARCH i @x|y:green INFIELDS 1 y NOCONTENT => = 1 b
+        FT.SEARCH i @x:green INFIELDS 1 y NOCONTENT => = 0
+        FT.SEARCH i @x:green RETURN 1 t RETURN 1 x => = 1 a t Tea x green";
+    check(&mut node.client(), dialogue);
+}
+
+#[test]
 fn keys_that_are_written_just_after_the_first_index_is_made_keep_their_order_and_count_once() {
     let node = Node::temporary(SUITE.binary, &[]);
     let (mut client, keys) = (node.client(), Vec::from_iter((0..20).map(|key| key.to_string())));

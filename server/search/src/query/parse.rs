@@ -48,7 +48,7 @@ pub(crate) struct Settings<'a> {
     /// Conditions that were given as options, outside the query. Each consists of a field's name, followed by
     /// the arguments that a query would have in square brackets.
     pub filters: Vec<&'a [&'a [u8]]>,
-    /// If this list is not empty, words without a field are searched only in these fields.
+    /// If this list is not empty, words are searched only in these fields.
     pub text_fields: &'a [&'a [u8]],
 }
 
@@ -131,6 +131,7 @@ impl<'a> Settings<'a> {
             text,
             settings: self,
             schema,
+            allowed: Rc::default(),
             fields: Rc::default(),
             distances: Vec::new(),
             depth: 0,
@@ -141,7 +142,8 @@ impl<'a> Settings<'a> {
         let named =
             self.text_fields.iter().map(|name| parser.field_named(name)).collect::<Result<Vec<_>, _>>()?;
         let is_wanted = |number: &usize| named.is_empty() || named.contains(&Some(*number));
-        parser.fields = parser.indexed((0..schema.fields.len()).filter(is_text).filter(is_wanted));
+        parser.allowed = parser.indexed((0..schema.fields.len()).filter(is_text).filter(is_wanted));
+        parser.fields = parser.allowed.clone();
         parser.count(text.len())?;
         let mut parts = vec![parser.expression()?.unwrap_or(Condition::NOTHING)];
         for filter in &self.filters {
@@ -180,6 +182,8 @@ struct Parser<'p, 'a> {
     text: &'a [u8],
     settings: &'p Settings<'a>,
     schema: &'p Schema,
+    /// The text fields that INFIELDS allows, in ascending order.
+    allowed: Rc<[usize]>,
     /// The text fields in which a word at the current position of the query is searched.
     fields: Rc<[usize]>,
     distances: Vec<(Vec<u8>, Rc<Probe>)>,
@@ -520,7 +524,9 @@ impl<'a> Parser<'_, 'a> {
         fields.dedup();
         let fields: CommandResult<Vec<_>> =
             fields.into_iter().map(|field| self.of_kind(field, "TEXT")).collect();
-        let outer = std::mem::replace(&mut self.fields, fields?.into_iter().flatten().collect());
+        let is_allowed = |field: &usize| self.allowed.binary_search(field).is_ok();
+        let fields: Rc<[usize]> = fields?.into_iter().flatten().filter(is_allowed).collect();
+        let outer = std::mem::replace(&mut self.fields, fields);
         let inner = if self.settings.is_dialect_2 { self.signed() } else { self.union(Self::signed) };
         self.fields = outer;
         inner
