@@ -145,10 +145,11 @@ impl<'a> Excerpts<'a> {
         document: &Document,
     ) -> Result<HashMap<&'m [u8], Vec<u8>>, Stop> {
         let evaluator = moment.evaluator;
+        let fields = &evaluator.schema.fields;
         let mut excerpts = HashMap::default();
         let mut bytes = 0;
         let reserve = |bytes| memory.set(bytes).and_then(|()| memory.check_machine(data));
-        for (number, (style, field)) in self.styles.iter().zip(&evaluator.schema.fields).enumerate() {
+        for (style, field) in self.styles.iter().zip(fields) {
             if !matches!(field.kind, Kind::Text { .. }) || style.tags.is_none() && style.summary.is_none() {
                 continue;
             }
@@ -156,7 +157,12 @@ impl<'a> Excerpts<'a> {
             else {
                 continue;
             };
-            let sought = found_words(&evaluator.sought_words(&query.condition), number, document, evaluator);
+            // An index may have several fields for one text, for example one with stems and one without.
+            evaluator.work.afford(fields.len(), 1)?;
+            let of_this_text = (0..fields.len()).filter(|number| fields[*number].source == field.source);
+            let terms = evaluator.sought_words(&query.condition);
+            let sought: HashSet<&str> =
+                of_this_text.flat_map(|number| found_words(&terms, number, document, evaluator)).collect();
             // A text of single letters has one word in every two bytes.
             let scratch_bytes = text.len() + text.len() / 2 * size_of::<Word>();
             reserve(bytes + scratch_bytes)?;

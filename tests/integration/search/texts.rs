@@ -82,6 +82,8 @@ fn the_words_of_a_query_are_highlighted_and_the_texts_around_them_are_summarized
         FT.SEARCH i green SUMMARIZE LEN 3 FRAGS 1 RETURN 2 t body => = 1 a t Green ...  body one tea two
         FT.SEARCH i tea SUMMARIZE FRAGS 0 => from 1 to
         FT.SEARCH i tea HIGHLIGHT FIELDS 1 other => not in schema
+        FT.CREATE twice SCHEMA t TEXT t AS exact TEXT NOSTEM
+        FT.SEARCH twice tea HIGHLIGHT RETURN 1 t => = 1 a t Green <b>Teas</b>
         FT.CREATE plain NOHL SCHEMA t TEXT
         FT.SEARCH plain tea SUMMARIZE => NOHL
         FT.INFO plain => index_options NOHL
