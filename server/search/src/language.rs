@@ -62,8 +62,13 @@ impl Language {
         /// Words longer than this are not stemmed. Hardly any real word is that long, and stemming long words
         /// is slow, because the stemmer copies the word for each letter that it marks.
         const LETTERS_MAX: usize = 64;
+        /// Unicode's lower case of `İ` is an `i` with an extra dot, but Turkish writes a plain `i`.
+        const DOTTED_I: &str = "i\u{307}";
         if word.len() > LETTERS_MAX && word.chars().nth(LETTERS_MAX).is_some() {
             return word.into();
+        }
+        if self.algorithm == Algorithm::Turkish && word.contains(DOTTED_I) {
+            return Cow::Owned(self.stem(&word.replace(DOTTED_I, "i")).into_owned());
         }
         let word = if self.algorithm == Algorithm::Greek { safe_for_greek_stemmer(word) } else { word };
         // An empty stem would be mistaken for the empty string that INDEXEMPTY indexes.
