@@ -174,6 +174,7 @@ fn everyday_words_are_not_taken_for_operators() {
         ("12", "@x:(O'Bri*) 'met", &[0]),
         ("12", "rules' ' $", &[1, 2]),
         ("12", "w'x", &[]),
+        ("12", "@t:{w'x}", &[]),
         ("2", "'met Brien'", &[]),
         ("2", "'Brien met' D'Arcy", &[0]),
         ("12", "covid-19", &[1]),

@@ -565,7 +565,7 @@ impl<'a> Parser<'_, 'a> {
     /// A tag without quotes, and whether there is a star before and after it.
     fn tag(&mut self) -> CommandResult<(bool, Vec<u8>, bool)> {
         let mut tag = self.tokens.tag();
-        if tag.is_empty() || tag.starts_with(b"w'") {
+        if tag.is_empty() || tag.strip_prefix(b"w'").is_some_and(|rest| rest.contains(&b'\'')) {
             return Err(self.syntax("expected a tag, but the tag is missing or uses the wildcard form w'…', which is not supported"));
         }
         let before = tag.starts_with(b"*") && tag.split_off_first().is_some();
