@@ -115,6 +115,8 @@ fn a_user_finds_no_key_that_it_could_not_read() {
             "FT.TAGVALS shop kind",
             "FT.EXPLAIN shop *",
             "FT.PROFILE shop SEARCH QUERY *",
+            "FT.HYBRID shop SEARCH * VSIM @v ab",
+            "FT.ALTER shop SCHEMA ADD colour TAG",
             "FT.DROPINDEX shop",
             "FT.ALIASDEL store",
         ];

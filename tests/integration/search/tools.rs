@@ -14,7 +14,8 @@ use crate::standby::support::{Service, lone_node};
 use crate::tool::{assert_has, tool};
 
 const DATA: &str = r#"
-    FT.CREATE notes ON JSON PREFIX 1 note: STOPWORDS 1 old SCHEMA $.tags AS tag TAG $.text AS text TEXT WEIGHT 2 SORTABLE $.v AS v VECTOR HNSW 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2
+    FT.CREATE notes ON JSON PREFIX 1 note: LANGUAGE german NOHL STOPWORDS 1 old SCHEMA $.tags AS tag TAG $.text AS text TEXT WEIGHT 2 SORTABLE
+    FT.ALTER notes SCHEMA ADD $.v AS v VECTOR HNSW 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2
     JSON.SET note:1 $ {"tags":["a,b"],"text":"the·old·tea","v":[65,66]}
     JSON.SET note:2 $ {"tags":[],"text":"the","v":[65,65]}
     JSON.ARRAPPEND note:2 $.tags "a,b" => 1
@@ -40,6 +41,7 @@ fn documents_and_indexes_reach_a_standby_an_import_a_restore_and_an_undo() {
             &["of search indexes created"],
         );
         check(&mut target.client(), FOUND);
+        check(&mut target.client(), "FT.INFO notes => NOHL\nFT.INFO notes => default_language german");
     }
 
     check(&mut source.client(), "CLIENT SETNAME careless\nFLUSHALL");
