@@ -166,6 +166,15 @@ fn every_step_of_an_aggregation_stays_within_the_memory_limit() {
 }
 
 #[test]
+fn the_steps_of_an_aggregation_have_a_limited_number_of_arguments() {
+    let sort = format!(" SORTBY 5000{}", " @price".repeat(5000));
+    let dialogue = format!(
+        "FT.AGGREGATE shop *{sort} LIMIT 0 0 => = 4\nFT.AGGREGATE shop *{sort}{sort} => 8192 arguments"
+    );
+    check(&mut shop().client(), &dialogue);
+}
+
+#[test]
 fn a_page_of_a_cursor_has_a_limited_size() {
     let node = shop();
     let mut client = node.client();

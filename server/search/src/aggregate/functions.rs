@@ -146,6 +146,8 @@ fn format(cells: &[Cell], budget: &Budget<'_>) -> CommandResult<Option<Cell>> {
 
 /// `split(text, separators, stripped)` returns a list of the parts that are not empty.
 fn split(cells: &[Cell], budget: &Budget<'_>) -> CommandResult<Option<Cell>> {
+    /// A part's cell is first in a list that grows by doubling, and is then copied into the result.
+    const PART_BYTES: usize = 3 * size_of::<Cell>() + ALLOCATION_BYTES;
     let set_of = |position: usize, default: &[u8]| {
         let mut set = [false; 256];
         let bytes = cells.get(position).map_or(Some(Cow::Borrowed(default)), Cell::as_text)?;
@@ -161,7 +163,7 @@ fn split(cells: &[Cell], budget: &Budget<'_>) -> CommandResult<Option<Cell>> {
     for part in text.split(separates) {
         let is_kept = |byte: &u8| !is_stripped(byte);
         if let Some((first, last)) = part.iter().position(is_kept).zip(part.iter().rposition(is_kept)) {
-            budget.allocate(size_of::<Cell>() + ALLOCATION_BYTES)?;
+            budget.allocate(PART_BYTES)?;
             parts.push(Cell::text(&part[first..=last]));
         }
     }

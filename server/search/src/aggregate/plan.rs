@@ -15,6 +15,8 @@ use crate::rows::{Column, SortColumn};
 use crate::schema::{Flag, Kind, Schema};
 
 const STEPS_MAX: usize = 64;
+/// The number of arguments of all steps together. Each name among them is compared with every column.
+const ARGUMENTS_MAX: usize = 8192;
 /// A sort without MAX, LIMIT or a cursor keeps this many rows, as in the search module. So does FT.HYBRID.
 const DEFAULT_ROWS: usize = 10;
 
@@ -61,6 +63,7 @@ impl Source {
 #[derive(Default)]
 pub(super) struct GivenSteps<'a> {
     steps: Vec<Given<'a>>,
+    argument_count: usize,
     loads_all: bool,
 }
 
@@ -118,6 +121,7 @@ fn merge_sorts_and_limits(given: &mut [Given<'_>]) {
 impl<'a> GivenSteps<'a> {
     /// Reads the step that begins with `word`. Returns `false` if no step begins with that word.
     pub fn read(&mut self, word: &[u8], options: &mut OptionReader<'a>) -> CommandResult<bool> {
+        let unread_before = options.rest().len();
         let step = match &word.to_ascii_uppercase()[..] {
             b"LOAD" if options.takes("*") => {
                 self.loads_all = true;
@@ -147,8 +151,11 @@ impl<'a> GivenSteps<'a> {
             },
             _ => return Ok(false),
         };
-        if self.steps.len() == STEPS_MAX {
-            return Err(CommandError::err(format_args!("an aggregation may have at most {STEPS_MAX} steps")));
+        self.argument_count += unread_before - options.rest().len();
+        if self.steps.len() == STEPS_MAX || self.argument_count > ARGUMENTS_MAX {
+            return Err(CommandError::err(format_args!(
+                "an aggregation may have at most {STEPS_MAX} steps, with {ARGUMENTS_MAX} arguments in total"
+            )));
         }
         self.steps.push(step);
         Ok(true)
@@ -211,7 +218,7 @@ impl<'a> Plan<'a> {
     }
 
     pub fn add_all(&mut self, given: GivenSteps<'_>, settings: &Settings<'_>) -> CommandResult {
-        let GivenSteps { mut steps, loads_all } = given;
+        let GivenSteps { mut steps, loads_all, .. } = given;
         self.loads_all = loads_all;
         if loads_all && self.schema.is_of_json {
             self.load(b"$", Source::Property(Property::Whole))?;

@@ -45,6 +45,7 @@ pub(super) fn load<'d>(
         if let Some(ValueRef::Hash(hash)) = stored.filter(|_| plan.loads_all && !plan.is_grouped) {
             let fields = hash.at(moment.evaluator.now_ms).into_iter().flat_map(|hash| hash.iter());
             for (name, value) in fields.filter(|(name, _)| !plan.columns.iter().any(|it| it.is_named(name))) {
+                budget.work.afford(1, plan.columns.len() / 4)?;
                 let pair = [name, value].map(Cell::text);
                 budget.allocate(pair.iter().map(Cell::total_bytes).sum())?;
                 row.others.push(pair);
@@ -84,7 +85,7 @@ pub(super) fn run_steps(
         }
         // The rows that the step has dropped are free again.
         let bytes: usize = rows.iter().map(Row::memory_bytes).sum();
-        budget.work.afford(rows.len(), plan.width / 8)?;
+        budget.work.afford(1, bytes / 256)?;
         memory.set(bytes)?;
     }
     // A step that drops rows may leave a long list that is nearly empty, and a cursor would keep that list.
