@@ -175,6 +175,20 @@ fn the_steps_of_an_aggregation_have_a_limited_number_of_arguments() {
 }
 
 #[test]
+fn cursors_leave_half_of_the_free_memory_to_writes() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let mut client = node.client();
+    let fill = "for·i=1,300·do·redis.call('HSET',i,'n',i,'long',string.rep('x',10000))·end·return·1";
+    check(&mut client, &format!("FT.CREATE i SCHEMA n NUMERIC\nEVAL {fill} 0 => 1"));
+    check(&mut client, "SETRANGE filler 40000000 x => 40000001\nFT.INFO i => num_docs 300");
+    // Each cursor takes 3 MB, so four of them would fit into the free memory.
+    let limit = client.info::<u64>("used_memory") + 15_000_000;
+    let open = "FT.AGGREGATE i * LOAD 1 long WITHCURSOR COUNT 1";
+    check(&mut client, &format!("CONFIG SET maxmemory {limit}\n{open} => 300 long\n{open} => 300 long"));
+    check(&mut client, &format!("{open} => OOM a node keeps at most"));
+}
+
+#[test]
 fn a_page_of_a_cursor_has_a_limited_size() {
     let node = shop();
     let mut client = node.client();

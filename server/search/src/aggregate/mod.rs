@@ -95,8 +95,10 @@ pub(crate) fn run_aggregation(
     let now_ms = context.call.data.now_ms();
     let (client, origin) = (context.client, context.origin);
     let mut cursor = Some(Cursor { schema, client, origin, rows, count, idle_ms: idle_ms as u64, bytes });
-    // Cursors may take only a part of the memory, so that they cannot make the writes of other clients fail.
-    let room_bytes = share_of_maxmemory(4);
+    // Cursors may take only half of the memory that keys and indexes leave, so that the writes of other
+    // clients do not fail. A cache is always full, so cursors get a small share in any case.
+    let left_bytes = context.free_bytes.saturating_add(context.indexes.cursor_bytes());
+    let room_bytes = ((left_bytes / 2) as usize).max(share_of_maxmemory(16)).min(share_of_maxmemory(4));
     let displaced =
         context.indexes.with_cursors(|cursors| cursors.open(number, &mut cursor, room_bytes, now_ms));
     displaced?.into_iter().for_each(free);
