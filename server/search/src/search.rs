@@ -82,14 +82,17 @@ pub(crate) fn run_search(
         (false, None) => request.page.end,
         (false, Some(_)) => usize::MAX,
     };
-    let memory = RowMemory::new(context.indexes, context.free_bytes);
+    let (indexes, free_bytes) = (context.indexes, context.free_bytes);
+    let memory = RowMemory::new(indexes, free_bytes);
     context.at_one_moment(&schema, &request.query, wanted, |moment, DataContext { data, reply, .. }| {
         profiler.end_stage("Index", moment.count());
         let (total, page) = request.page(moment, data, &memory)?;
         profiler.end_stage("Sorter", page.len());
         let elements = 1 + usize::from(request.has_scores) + usize::from(request.has_contents);
+        // RETURN may name one value many times, so these values can be much larger than their keys.
+        let returned = RowMemory::new(indexes, free_bytes);
         write_results(reply, [total, page.len(), elements * page.len()], |reply| {
-            page.iter().try_for_each(|document| request.write(moment, data, &memory, reply, document))
+            page.iter().try_for_each(|it| request.write(moment, data, &memory, &returned, reply, it))
         })?;
         profiler.end_stage("Loader", page.len());
         Ok(())
@@ -228,6 +231,7 @@ impl<'a> Request<'a> {
         moment: &Moment<'_>,
         data: &LockedSlots<'_>,
         memory: &RowMemory<'_>,
+        returned: &RowMemory<'_>,
         reply: &mut ReplyWriter<'_>,
         document: &Document,
     ) -> Result<(), Stop> {
@@ -246,7 +250,7 @@ impl<'a> Request<'a> {
             label(reply, "extra_attributes");
             let excerpts = self.excerpts.of(&self.query, moment, data, memory, document)?;
             moment.read(data, document, |value| {
-                self.write_contents(moment, reply, document, value, &excerpts)
+                self.write_contents(moment, returned, reply, document, value, &excerpts)
             })??;
         }
         if is_resp3 {
@@ -259,6 +263,7 @@ impl<'a> Request<'a> {
     fn write_contents(
         &self,
         moment: &Moment<'_>,
+        returned: &RowMemory<'_>,
         reply: &mut ReplyWriter<'_>,
         document: &Document,
         value: ValueRef<'_>,
@@ -272,6 +277,9 @@ impl<'a> Request<'a> {
                 None => property.cell(moment, document, Some(value))?,
             };
             if !cell.is_missing() {
+                let bytes = name.len() + cell.bytes();
+                moment.evaluator.work.afford(1, bytes / 64)?;
+                returned.add(bytes)?;
                 reply.bulk(name);
                 cell.write(reply);
                 pairs += 1;

@@ -157,6 +157,8 @@ fn every_step_of_an_aggregation_stays_within_the_memory_limit() {
     ] {
         check(&mut client, &format!("FT.AGGREGATE i * {steps} => OOM the results of the running searches"));
     }
+    let search = format!("FT.SEARCH i * RETURN 30{copies} LIMIT 0");
+    check(&mut client, &format!("{search} 300 => OOM the results of the running\n{search} 10 => copy9"));
     // The refused searches have returned their memory. Intermediate values do not add up.
     let fivefold = format!("format('{}'{})", "%s".repeat(5), ",@long".repeat(5));
     check(&mut client, &format!("FT.AGGREGATE i * LOAD 1 long FILTER {fivefold} LIMIT 0 0 => = 300"));
