@@ -46,6 +46,7 @@ fn functions_compute_what_they_compute_in_the_search_module() {
         timefmt(1517417144) => 2018-01-31T16:45:44Z
         parsetime('2018-01-31T16:45:44Z') => 1517417144
         parsetime('2018-01','%Y-%m') => 1514764800
+        parsetime('2018-01-01T16:45:44Z','%F') => 1514764800
         parsetime('1970-01-01 13 +0100','%F %H %z') => 43200
         format('%s %s %s',minute(1517417144),hour(1517417144),day(-1)) => 1517417100 1517414400 -86400
         timefmt(month(1709230599),'%F %T') => 2024-02-01 00:00:00

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-use chrono::format::{Parsed, StrftimeItems};
+use chrono::format::{Parsed, StrftimeItems, parse_and_remainder};
 use chrono::{DateTime, Datelike as _, Utc};
 use holdfast_protocol::command_table::errors::CommandResult;
 
@@ -78,7 +78,8 @@ pub(super) fn parse(cells: &[Cell], budget: &Budget<'_>) -> CommandResult<Option
 
 fn seconds_of(text: &[u8], format: &str) -> Option<i64> {
     let mut parsed = Parsed::new();
-    chrono::format::parse(&mut parsed, str::from_utf8(text).ok()?, StrftimeItems::new(format)).ok()?;
+    // Like `strptime`, this ignores any text after the end of the format.
+    parse_and_remainder(&mut parsed, str::from_utf8(text).ok()?, StrftimeItems::new(format)).ok()?;
     if let Some(seconds) = parsed.timestamp() {
         return Some(seconds);
     }
