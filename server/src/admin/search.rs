@@ -79,7 +79,7 @@ pub fn info_problems(node: &Node, text: &mut String) {
             _ = write!(
                 text,
                 "indexes_restoring:1\r\n{PROBLEM_PREFIX}index_build:this node cannot search yet, because it is \
-                 building its indexes after a start or a full copy ({percent} %){BEFORE_REMEDY}wait for the \
+                 building its indexes after it has loaded its data ({percent} %){BEFORE_REMEDY}wait for the \
                  build before you restart another node\r\n"
             );
         }

@@ -276,6 +276,9 @@ mod tests {
         assert_eq!(state(), (200, 200, false));
         test.client().call("FT.CREATE second SCHEMA kind TAG");
         assert_eq!(state(), (200, 200, false));
+        test.node.store.slots().reload(|| ());
+        test.node.tend_indexes(&mut Default::default(), 0);
+        assert_eq!(state(), (200, 503, true));
     }
 
     #[tokio::test]

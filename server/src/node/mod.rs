@@ -261,8 +261,10 @@ pub struct SearchState {
     pub indexes: Arc<Indexes>,
     /// One permit for each long search that may run now.
     threads: tokio::sync::Semaphore,
-    /// Set from a start or a full copy until the node serves and has built all its indexes.
+    /// Set from a start, a full copy or a reload of slots, until the node serves and has built its indexes.
     is_starting: AtomicBool,
+    /// The slots' count of reloads when `is_starting` was last updated.
+    seen_reloads: AtomicU64,
 }
 
 /// The state of the commands with which Redis's tools move slots and keys.
@@ -348,6 +350,7 @@ impl Node {
                 indexes: Arc::new(Indexes::new(snapshot.search_indexes)),
                 threads: tokio::sync::Semaphore::new(worker_count.max(1)),
                 is_starting: AtomicBool::new(true),
+                seen_reloads: AtomicU64::new(0),
             },
             psync_replicas: PsyncReplicas::default(),
             archive: ArchiveState::default(),

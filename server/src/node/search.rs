@@ -57,9 +57,9 @@ impl Node {
         });
     }
 
-    /// Whether this node is still building the indexes that it lost by a start or a full copy. A rolling
-    /// restart must wait for that. A build after FT.CREATE does not count, because all members run it at the
-    /// same time.
+    /// Whether this node is still building the indexes that it lost by a start, a full copy or a reload of
+    /// slots. A rolling restart must wait for that. A build after FT.CREATE does not count, because all
+    /// members run it at the same time.
     pub fn is_restoring_indexes(&self) -> bool {
         self.search.is_starting.load(Relaxed) && self.search.indexes.has_unbuilt()
     }
@@ -277,7 +277,9 @@ impl Node {
             }
         }
         let is_starting = &self.search.is_starting;
-        if !self.store.is_complete() {
+        // A member that discards the end of its log reloads slots, and then builds all its indexes again.
+        let reloads = self.store.slots().reloads();
+        if self.search.seen_reloads.swap(reloads, Relaxed) != reloads || !self.store.is_complete() {
             is_starting.store(true, Relaxed);
         } else if is_starting.load(Relaxed) && why_not_serving(self).is_none() && !is_due() {
             // A replica that serves has caught up, so it knows the indexes that were created while it was
