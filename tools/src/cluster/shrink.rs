@@ -42,11 +42,7 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
     let mut clients = addresses.iter().map(connect).collect::<Result<Vec<_>>>()?;
     let is_master = |node: &&Node| !node.slots.is_empty();
     if !staying.iter().any(is_master) {
-        let may_be_master = |node: &&Node| node.is_copy && !node.is_never_promoted;
-        let successor = staying
-            .iter()
-            .position(may_be_master)
-            .context("none of these members is eligible to become master")?;
+        let successor = successor(&staying).context("none of these members is eligible to become master")?;
         clients[successor].call::<()>(&["CLUSTER", "FAILOVER"])?;
         writeln!(out, "{} takes over", addresses[successor])?;
     }
@@ -78,6 +74,13 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
         );
         Ok(())
     })
+}
+
+/// The position of the member that should become master. A member that has its search indexes is preferred.
+fn successor(staying: &[&Node]) -> Option<usize> {
+    let is_building = |node: &Node| node.stats.iter().any(|it| it.safety.index_built_percent.is_some());
+    let eligible = staying.iter().enumerate().filter(|(_, node)| node.is_copy && !node.is_never_promoted);
+    eligible.min_by_key(|(_, node)| is_building(node)).map(|(position, _)| position)
 }
 
 /// The named members, in the given order. Fails unless there are enough of them and all are healthy.
@@ -134,6 +137,16 @@ mod tests {
         let cluster = ClusterState { replica_set, nodes, ..ClusterState::default() };
         let ids = Vec::from_iter(names.iter().cloned().map(Some));
         staying(&Survey { cluster, ids }, &names).map(drop)
+    }
+
+    #[test]
+    fn a_member_that_builds_its_indexes_takes_over_only_if_no_other_can() {
+        let mut stats = NodeStats::default();
+        stats.safety.index_built_percent = Some(50);
+        let building = Node { is_copy: true, stats: Some(stats), ..Node::default() };
+        let (built, witness) = (Node { is_copy: true, ..Node::default() }, Node::default());
+        assert_eq!(successor(&[&building, &built, &built]), Some(1));
+        assert_eq!(successor(&[&witness, &building]), Some(1));
     }
 
     #[test]
