@@ -18,8 +18,21 @@ const NODE_REDIS_REPOSITORY: &str = "https://github.com/redis/node-redis";
 const NODE_REDIS_TAG: &str = "redis@6.2.1";
 
 /// The suites skip FT.HYBRID unless the server has the version of Redis that introduced it.
-fn replica_set(name: &str) -> ReplicaSet {
-    let set = ReplicaSet::formed(SUITE, name, &["--announced-version", "8.4.0"]);
+const REDIS_8: [&str; 2] = ["--announced-version", "8.4.0"];
+
+/// The arguments of `suites.py`, and how many tests must pass, if the server has its default version.
+const PYTHON_SUITES: [(&str, u32); 2] =
+    [("redis tests/test_search.py --protocol=2", 98), ("redis tests/test_search.py --protocol=3", 91)];
+const PYTHON_SUITES_OF_REDIS_8: [(&str, u32); 5] = [
+    ("redis tests/test_json.py --protocol=2", 52),
+    ("redis tests/test_json.py --protocol=3", 52),
+    ("redis tests/test_search.py --protocol=2", 129),
+    ("redis tests/test_search.py --protocol=3", 123),
+    ("redisvl tests/integration/test_hybrid.py", 12),
+];
+
+fn replica_set(name: &str, options: &[&str]) -> ReplicaSet {
+    let set = ReplicaSet::formed(SUITE, name, options);
     wait_for_search(&set);
     set
 }
@@ -34,25 +47,30 @@ fn surprises(command: &mut Command, least: u32) -> Vec<String> {
     };
     let failures = text.lines().filter(|line| line.starts_with("FAILED ") || line.starts_with("ERROR "));
     let mut surprises = Vec::from_iter(failures.filter(|line| !is_expected(line)).map(str::to_owned));
-    println!("{:?}: {}", command.get_args(), text.trim_end().lines().last().unwrap_or_default());
-    if passed_count(&text) < Some(least) {
+    let passed = passed_count(&text);
+    println!("{passed:?} of at least {least}: {:?}", command.get_args());
+    if passed < Some(least) {
         surprises.push(format!("{command:?}: fewer than {least} tests have passed\n{text}"));
     }
     surprises
 }
 
+fn run_python_suites(set: &ReplicaSet, suites: &[(&str, u32)]) {
+    let mut found = Vec::new();
+    for (arguments, least) in suites {
+        set.client(0).run_all(&["FLUSHALL"]);
+        let mut command = Command::new(python());
+        command.arg("-B").arg(format!("{FOLDER}/suites.py")).arg(set.service_address(1).port().to_string());
+        found.extend(surprises(command.args(arguments.split(' ')), *least));
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
 #[test]
 #[ignore = "it takes minutes: .ci/stress runs it"]
 fn timed_the_tests_of_redis_py_pass() {
-    let (python, set) = (python(), replica_set("redis-py"));
-    let mut found = Vec::new();
-    for (file, protocol, least) in [("json", 2, 0), ("json", 3, 0), ("search", 2, 0), ("search", 3, 0)] {
-        let mut command = Command::new(&python);
-        command.arg("-B").arg(format!("{FOLDER}/suites.py")).arg(set.service_address(1).port().to_string());
-        command.args(["redis", &format!("tests/test_{file}.py"), &format!("--protocol={protocol}")]);
-        found.extend(surprises(&mut command, least));
-    }
-    assert!(found.is_empty(), "{}", found.join("\n"));
+    run_python_suites(&replica_set("redis-py", &[]), &PYTHON_SUITES);
+    run_python_suites(&replica_set("redis-py-8", &REDIS_8), &PYTHON_SUITES_OF_REDIS_8);
 }
 
 #[test]
@@ -65,9 +83,10 @@ fn timed_the_tests_of_node_redis_pass() {
     sources_from_git(&folder.join("node-redis"), &repository, NODE_REDIS_TAG)
         .map_err(|why| format!("{why}. Set NODE_REDIS_REPOSITORY to a clone of {NODE_REDIS_REPOSITORY}"))
         .unwrap_or_else(cannot_run);
-    let set = replica_set("node-redis");
+    let set = replica_set("node-redis", &REDIS_8);
     let mut found = Vec::new();
-    for (package, protocol, least) in [("json", 2, 0), ("json", 3, 0), ("search", 2, 0), ("search", 3, 0)] {
+    for (package, protocol, least) in [("json", 2, 30), ("json", 3, 30), ("search", 2, 57), ("search", 3, 57)]
+    {
         let mut command = Command::new("node");
         command.current_dir(folder).arg(format!("{FOLDER}/node_redis.cjs"));
         command.args([&set.service_address(1).port().to_string(), &protocol.to_string(), package]);
