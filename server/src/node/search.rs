@@ -30,6 +30,15 @@ const BRIEF_STEPS: usize = if cfg!(feature = "simulation") { 500 } else { 200_00
 /// version whose commands holdfast supports.
 const MODULES: [(&str, i64); 2] = [("ReJSON", 20803), ("search", 21005)];
 
+/// Who runs a search.
+#[derive(Clone, Copy)]
+enum Caller {
+    /// The client with this id, outside a transaction or script.
+    Client(u64),
+    /// A transaction or script.
+    Transaction(Origin),
+}
+
 impl Node {
     /// The names and versions of the modules whose commands work on this node now.
     pub fn modules(&self) -> &'static [(&'static str, i64)] {
@@ -89,7 +98,7 @@ impl Node {
     ) -> CommandResult {
         let check_prefix = self.prefix_check(session, call.arguments, call.data.database())?;
         let origin = Origin { client: session.info.id, at_ns: platform::monotonic_ns() };
-        self.run_search(call, run, origin.client, Some(origin), Limit::Usual, &Cell::default(), &check_prefix)
+        self.run_search(call, run, Caller::Transaction(origin), Limit::Usual, &Cell::default(), &check_prefix)
     }
 
     /// Like [`Self::search`], for a request outside a transaction or script. A long search continues on
@@ -123,7 +132,7 @@ impl Node {
         };
         let deadline = Cell::new(session.retry.search_deadline);
         let client = session.info.id;
-        let done = self.run_search(call, run, client, None, limit, &deadline, &check_prefix);
+        let done = self.run_search(call, run, Caller::Client(client), limit, &deadline, &check_prefix);
         drop(check_prefix);
         let deadline = deadline.get();
         if let Err(CommandError::RunAgain(RunAgain::IndexNotReady | RunAgain::SearchTooLong)) = done {
@@ -203,8 +212,7 @@ impl Node {
         let done = self.run_search(
             call,
             run,
-            client,
-            None,
+            Caller::Client(client),
             Limit::Apart { has_left: is_cancelled, before_excluding: &before_excluding },
             &Cell::new(deadline),
             &|prefix, _| {
@@ -236,8 +244,7 @@ impl Node {
         &self,
         call: &mut DataContext<'_, '_>,
         run: SearchHandler,
-        client: u64,
-        origin: Option<Origin>,
+        caller: Caller,
         limit: Limit<'_>,
         deadline: &Cell<Option<Deadline>>,
         check_prefix: &dyn Fn(&str, bool) -> CommandResult,
@@ -255,6 +262,10 @@ impl Node {
         };
         let indexes = &*self.search.indexes;
         self.update_room_for_indexes();
+        let (client, origin) = match caller {
+            Caller::Client(client) => (client, None),
+            Caller::Transaction(origin) => (origin.client, Some(origin)),
+        };
         run(&mut SearchContext { call, indexes, free_bytes, client, origin, limit, deadline, check_prefix })
     }
 
@@ -371,9 +382,10 @@ mod tests {
         holdfast_test_support::wait::wait_until("the key to expire", || {
             test.client().call("FT.SEARCH index * LIMIT 0 0").contains('0')
         });
-        for (origin, reply) in
-            [(None, "*1\r\n:0\r\n"), (Some(super::Origin { client: 1, at_ns: 1 }), "*1\r\n:1\r\n")]
-        {
+        for (caller, reply) in [
+            (super::Caller::Client(1), "*1\r\n:0\r\n"),
+            (super::Caller::Transaction(super::Origin { client: 1, at_ns: 1 }), "*1\r\n:1\r\n"),
+        ] {
             let (mut scratch, mut bytes) = (super::Scratch::default(), Vec::new());
             let call = &mut super::DataContext {
                 arguments: &["FT.SEARCH", "index", "*", "LIMIT", "0", "0"].map(str::as_bytes),
@@ -386,8 +398,7 @@ mod tests {
                 .run_search(
                     call,
                     holdfast_search::search,
-                    1,
-                    origin,
+                    caller,
                     super::Limit::Usual,
                     &Default::default(),
                     &|_, _| Ok(()),
