@@ -224,7 +224,9 @@ impl Simulation {
             self.watched = watched;
             let (at, nodes) = (self.elapsed().as_millis() as u64, self.nodes.iter());
             if let Some(archive) = self.archive.as_mut().filter(|_| !self.watched.is_empty()) {
-                archive.note(at, self.watched[0], nodes.len(), nodes.filter_map(|node| node.store()));
+                // A process on a copy of a directory may have taken its node's place, and be a master now.
+                let stores = nodes.clone().chain(&self.copies).filter_map(|node| node.store());
+                archive.note(at, self.watched[0], nodes.len(), stores);
             }
         }
     }
