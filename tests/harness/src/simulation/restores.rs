@@ -161,6 +161,22 @@ impl Simulation {
     fn check_newest(&mut self, catalog: &Catalog, slots: &[SlotId]) -> Result<(), String> {
         let newest = restored(catalog, &PointInTime::Newest, slots)
             .map_err(|error| format!("the newest moment: {error}"))?;
+        let mut served = self.served_digests(slots)?;
+        // Time passes while the nodes are asked, so a shard may just have been handed over.
+        if served.len() < slots.len() {
+            self.run_for(Duration::from_secs(1));
+            served = self.served_digests(slots)?;
+        }
+        let digest =
+            |slot: &SlotId| newest.slots.get(slot).map_or(0, |data| data.keyspace(DatabaseId::ZERO).digest());
+        match slots.iter().find(|slot| served.get(slot) != Some(&digest(slot))) {
+            Some(slot) => Err(format!("at the newest moment slot {slot} is not what its master has")),
+            None => Ok(()),
+        }
+    }
+
+    /// The digest of each of these slots at its master. A slot without a master is left out.
+    fn served_digests(&mut self, slots: &[SlotId]) -> Result<BTreeMap<SlotId, u64>, String> {
         let mut served = BTreeMap::new();
         for (master, _) in self.shards() {
             let (store, ranges) =
@@ -173,12 +189,7 @@ impl Simulation {
                     .insert(slot, store.slots().with(slot, |data| data.keyspace(DatabaseId::ZERO).digest()));
             }
         }
-        let digest =
-            |slot: &SlotId| newest.slots.get(slot).map_or(0, |data| data.keyspace(DatabaseId::ZERO).digest());
-        match slots.iter().find(|slot| served.get(slot) != Some(&digest(slot))) {
-            Some(slot) => Err(format!("at the newest moment slot {slot} is not what its master has")),
-            None => Ok(()),
-        }
+        Ok(served)
     }
 
     /// The sets must have all that was acknowledged before `first`, and nothing that was sent after `last`.
