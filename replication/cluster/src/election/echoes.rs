@@ -436,6 +436,11 @@ impl Echoes {
         self.explained_until_ms = if is_first || first_goes_on { now_ms + OUTAGE_EXPLAINS_MS } else { 0 };
     }
 
+    /// Whether this node has heard no voter at all at some time in the last `within_ms`.
+    pub fn was_outage_within(&self, now_ms: u64, within_ms: u64) -> bool {
+        self.outage_ms.is_some_and(|outage_ms| now_ms <= outage_ms + within_ms)
+    }
+
     /// Whether this node's link has delayed writes, and has not been healthy for long enough since then.
     pub fn is_distrusted(&self, now_ms: u64) -> bool {
         now_ms < self.distrusted_until_ms

@@ -72,6 +72,17 @@ impl Cluster {
         }
     }
 
+    /// Whether several replicas have stalled for so long that the voters would have marked them FAIL if they
+    /// were dead, and this node would know it. A replica that this node does not hear is then merely cut off
+    /// from this node, and can still take over.
+    fn have_voters_had_time_to_judge(&self, now_ms: u64, shard_config: &ShardConfig) -> bool {
+        let wait_ms = self.settings.last_replica_wait_ms.max(2 * self.node_timeout_ms());
+        shard_config.replicas.len() > 1
+            && self.settings.write_ack == WriteAck::InSync
+            && self.diagnosis.delays.all_stalled_ms() > wait_ms
+            && !self.diagnosis.echoes.was_outage_within(now_ms, wait_ms)
+    }
+
     /// Proposes an election with an in-sync replica as the candidate. That replica already holds every
     /// acknowledged write, so the election can finish without this node.
     fn step_down(&mut self, now_ms: u64, shard: ShardId, shard_config: &ShardConfig, out: &mut Outputs) {
@@ -82,8 +93,9 @@ impl Cluster {
             && shard_config.replicas.len() == 1
             && self.settings.write_ack == WriteAck::InSync
             && self.diagnosis.replica_echoes.are_refused_for_long(now_ms);
+        let replicas_run = accepts_echoes || self.have_voters_had_time_to_judge(now_ms, shard_config);
         let successor = |node| -> Option<LogReport> {
-            if accepts_echoes && self.blame(now_ms, shard, shard_config, node) == Blame::Unproven {
+            if replicas_run && self.blame(now_ms, shard, shard_config, node) == Blame::Unproven {
                 return self.positions_of(now_ms, node);
             }
             let is_heard = self.table.get(node)?.heard_within(now_ms, SUCCESSOR_HEARD_MS)
