@@ -237,9 +237,20 @@ impl Echoes {
                 >= FAILURES_MIN
         });
         is_accused_again
-            && self.echoes_before_rate_test == 0
+            && self.is_pause_of_rate_tests_over()
             && self.may_be_long()
             && !self.is_rate_high(now_ms)
+    }
+
+    /// Whether enough ordinary echoes have passed since the last series of rate tests.
+    pub fn is_pause_of_rate_tests_over(&self) -> bool {
+        self.echoes_before_rate_test == 0
+    }
+
+    /// Whether a rate test after `since_ms` was slow, and ordinary echoes have passed afterwards. The path
+    /// then works at its lasting rate, and not merely in a burst.
+    pub fn have_passed_after_slow_rate_test(&self, since_ms: u64) -> bool {
+        self.slow_rate_test_ms.is_some_and(|slow_ms| slow_ms > since_ms) && self.is_pause_of_rate_tests_over()
     }
 
     /// Whether the next echo may be long. A slow one is followed by a short echo, which shows whether this

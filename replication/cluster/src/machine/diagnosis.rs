@@ -208,8 +208,9 @@ impl Cluster {
     /// Whether this node's machine may have lost an echo to the only replica, for example because the log
     /// uses up a limit on the traffic to that destination.
     fn may_own_machine_explain_loss(&self, now_ms: u64) -> bool {
-        self.only_replica()
-            .is_some_and(|replica| !self.confirms_fault(now_ms, replica) && !self.is_path_dead(replica))
+        self.only_replica().is_some_and(|replica| {
+            !self.confirms_fault(now_ms, replica) && !self.is_path_dead(now_ms, replica)
+        })
     }
 
     fn confirms_fault(&self, now_ms: u64, replica: NodeId) -> bool {
@@ -217,18 +218,34 @@ impl Cluster {
             .is_some_and(|it| it.link.has_pauses || it.link.is_unreliable)
     }
 
-    fn is_path_dead(&self, replica: NodeId) -> bool {
+    fn is_path_dead(&self, now_ms: u64, replica: NodeId) -> bool {
         let mut delays = self.diagnosis.delays.replicas.iter();
         delays.any(|delay| delay.node == replica && delay.idle_ms > DEAD_PATH_MS)
-            && self.untested_burst_bytes() == 0
+            && self.untested_burst_bytes(now_ms) == 0
     }
 
     /// How much a third machine must still fetch before a traffic limit on this machine is ruled out. Once
     /// the log has used up the burst of a very low limit, the path to the replica looks dead. The same limit
     /// would stop the echoes after as many bytes.
-    fn untested_burst_bytes(&self) -> u64 {
-        let burst_bytes = (2 * self.diagnosis.link_load.recent_log_bytes()).min(BURST_BYTES_MAX);
-        burst_bytes.saturating_sub(self.diagnosis.echoes.passed_bytes())
+    fn untested_burst_bytes(&self, now_ms: u64) -> u64 {
+        let Diagnosis { delays, echoes, link_load, .. } = &self.diagnosis;
+        if echoes.have_passed_after_slow_rate_test(now_ms.saturating_sub(delays.all_stalled_ms())) {
+            return 0;
+        }
+        (2 * link_load.recent_log_bytes()).min(BURST_BYTES_MAX).saturating_sub(echoes.passed_bytes())
+    }
+
+    /// The fetches of the next echo, if that echo is to rule out a burst. It counts as a rate test, because
+    /// the link of the third machine may be too slow for it. The test of the backlog's size comes first.
+    fn burst_test_fetches(&self, now_ms: u64) -> Option<u8> {
+        let echoes = &self.diagnosis.echoes;
+        let backlog_fetches = self.long_echo_fetches(0);
+        let fetches = self.long_echo_fetches(self.untested_burst_bytes(now_ms).min(BURST_ECHO_BYTES_MAX));
+        let is_due = self.only_replica().is_some()
+            && fetches > backlog_fetches
+            && echoes.passed_fetches(now_ms) >= Some(backlog_fetches)
+            && echoes.is_pause_of_rate_tests_over();
+        is_due.then_some(fetches)
     }
 
     /// Whether a slow replica is waiting for the log, and receives large messages on new connections.
@@ -289,7 +306,8 @@ impl Cluster {
             && self.only_replica().is_some()
             && echoes.have_passed_unlike(replica_echoes, now_ms, 1)
             && echoes.may_test_rate(replica_echoes, now_ms);
-        let fetches = if is_rate_test { RATE_TEST_FETCHES } else { self.fetches_of_next_echo(now_ms) };
+        let test_fetches = self.burst_test_fetches(now_ms).or(is_rate_test.then_some(RATE_TEST_FETCHES));
+        let fetches = test_fetches.unwrap_or_else(|| self.fetches_of_next_echo(now_ms));
         let limit_ms = self.round_trip_limit_ms(now_ms);
         let purpose = if limit_ms.is_some() { EchoPurpose::OwnInboundLink } else { EchoPurpose::OwnLink };
         let table = &self.table;
@@ -298,7 +316,7 @@ impl Cluster {
             measured_ms.min(limit_ms.unwrap_or(u64::MAX))
         };
         if let Some(echo) = self.diagnosis.echoes.begin(now_ms, partners, purpose, fetches, usual_ms) {
-            if is_rate_test {
+            if test_fetches.is_some() {
                 self.diagnosis.echoes.mark_as_rate_test();
             }
             self.diagnosis.echo_job = Some(self.start_work(Work::Echo(echo), out));
@@ -312,8 +330,7 @@ impl Cluster {
         if !echoes.may_be_long() || replica_echoes.do_fail(now_ms) {
             return 1;
         }
-        let burst_bytes = self.only_replica().map_or(0, |_| self.untested_burst_bytes());
-        self.long_echo_fetches(burst_bytes.min(BURST_ECHO_BYTES_MAX))
+        self.long_echo_fetches(0)
     }
 
     /// The fetches that carry more than the backlog and `bytes_min`, or one fetch before
@@ -415,7 +432,7 @@ impl Cluster {
         }
         let Diagnosis { echoes, replica_echoes, .. } = &self.diagnosis;
         let delay = self.diagnosis.delays.replicas.iter().find(|delay| delay.node == replica);
-        let is_no_traffic_limit = echoes.is_rate_high(now_ms) || self.is_path_dead(replica);
+        let is_no_traffic_limit = echoes.is_rate_high(now_ms) || self.is_path_dead(now_ms, replica);
         let is_worse_than_third_machine = replica_echoes.do_fail(now_ms)
             && is_no_traffic_limit
             && !self.is_behind_full_link(now_ms, replica);

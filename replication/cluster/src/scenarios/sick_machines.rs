@@ -148,6 +148,21 @@ fn a_path_counts_as_dead_only_after_a_third_machine_has_fetched_more_than_the_re
 }
 
 #[test]
+fn a_thin_link_to_the_third_machine_does_not_hide_a_dead_path_after_a_bulk_load() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    for log_end in [1, 16 << 20] {
+        w.nodes.get_mut(&node_id(1)).unwrap().delays.log_end = Lsn(log_end);
+        w.run(200);
+    }
+    delay_replicas(&mut w, 60_000, 0);
+    let master = w.nodes.get_mut(&node_id(1)).unwrap();
+    master.delays.replicas[0].owed_bytes = 2000;
+    master.fetch_ms = 160;
+    master.loses_echoes_to_replica = true;
+    assert!(w.run_until(25_000, |w| blame_of_replica_4(w) == Blame::Proven).is_some());
+}
+
+#[test]
 fn a_replica_that_still_receives_the_log_is_blamed_only_if_it_confirms_its_fault() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     w.nodes.get_mut(&node_id(1)).unwrap().loses_echoes_to_replica = true;
