@@ -36,7 +36,7 @@ pub struct LinkLoad {
     observed_ms: u64,
     log_end: Lsn,
     log_grew_ms: u64,
-    recent_log_bytes: u64,
+    recent_bytes: u64,
     heavy_until_ms: u64,
     /// Until this time, this node counts as having recently saturated its link with its own traffic.
     filled_until_ms: u64,
@@ -54,11 +54,12 @@ impl LinkLoad {
         }
         let elapsed_ms = now_ms - core::mem::replace(&mut self.observed_ms, now_ms);
         if !are_replicas_slow {
-            self.recent_log_bytes -= self.recent_log_bytes * elapsed_ms.min(USUAL_MS) / USUAL_MS;
+            self.recent_bytes -= self.recent_bytes * elapsed_ms.min(USUAL_MS) / USUAL_MS;
         }
+        self.recent_bytes += report.sent_bytes_per_second * elapsed_ms.min(PRESENT_MS) / 1000;
         // The first report after a start names the whole log, which is no traffic.
         if earlier_end != Lsn::default() {
-            self.recent_log_bytes += report.log_end.0.saturating_sub(earlier_end.0);
+            self.recent_bytes += report.log_end.0.saturating_sub(earlier_end.0);
         }
         let averaged = |average: u64, over_ms: u64| {
             let new_ms = elapsed_ms.min(PRESENT_MS);
@@ -81,9 +82,10 @@ impl LinkLoad {
         }
     }
 
-    /// About how much the log has grown in the last minute in which writes were fast, and since then.
-    pub fn recent_log_bytes(&self) -> u64 {
-        self.recent_log_bytes
+    /// About how much this node has logged and sent in the last minute in which writes were fast, and since
+    /// then.
+    pub fn recent_bytes(&self) -> u64 {
+        self.recent_bytes
     }
 
     /// For how long this node's own traffic has delayed its writes lately.
@@ -107,6 +109,21 @@ impl LinkLoad {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn replies_and_the_log_count_as_recent_traffic_until_writes_have_been_fast_for_long() {
+        let mut load = LinkLoad::default();
+        let mut observe = |second: u64, sent_bytes_per_second, log_end, are_replicas_slow| {
+            let report =
+                CommitDelays { sent_bytes_per_second, log_end: Lsn(log_end), ..CommitDelays::default() };
+            load.observe(1000 * second, &report, are_replicas_slow, 0);
+            load.recent_bytes()
+        };
+        assert_eq!(observe(1, 0, 9000, false), 0);
+        assert_eq!(observe(2, 500, 9200, false), 700);
+        assert_eq!(observe(100, 0, 9200, true), 700);
+        assert_eq!(observe(200, 0, 9200, false), 0);
+    }
 
     #[test]
     fn a_link_is_congested_while_heavy_traffic_delays_pings_and_there_are_writes() {

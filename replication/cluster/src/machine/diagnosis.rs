@@ -27,7 +27,7 @@
 //! third machine, on a path that the master's machine cannot affect. The third machine must also have fetched
 //! several megabytes from the master, at a rate that is clearly higher than a slow replica's. Neither is
 //! needed if the replica has received nothing for [`DEAD_PATH_MS`], and the third machine has fetched more
-//! than the replica was sent before.
+//! than the master has lately logged and sent.
 //!
 //! If the echoes to the third machine and to the replica all pass, neither machine is to blame. New
 //! connections work then, so the master asks the replica to reconnect.
@@ -225,14 +225,14 @@ impl Cluster {
     }
 
     /// How much a third machine must still fetch before a traffic limit on this machine is ruled out. Once
-    /// the log has used up the burst of a very low limit, the path to the replica looks dead. The same limit
-    /// would stop the echoes after as many bytes.
+    /// the log or replies have used up the burst of a very low limit, the path to the replica looks dead. The
+    /// same limit would stop the echoes after as many bytes.
     fn untested_burst_bytes(&self, now_ms: u64) -> u64 {
         let Diagnosis { delays, echoes, link_load, .. } = &self.diagnosis;
         if echoes.have_passed_after_slow_rate_test(now_ms.saturating_sub(delays.all_stalled_ms())) {
             return 0;
         }
-        (2 * link_load.recent_log_bytes()).min(BURST_BYTES_MAX).saturating_sub(echoes.passed_bytes())
+        (2 * link_load.recent_bytes()).min(BURST_BYTES_MAX).saturating_sub(echoes.passed_bytes())
     }
 
     /// The fetches of the next echo, if that echo is to rule out a burst. It counts as a rate test, because
