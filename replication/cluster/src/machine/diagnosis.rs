@@ -115,8 +115,20 @@ impl Cluster {
         if echoes.is_due(now_ms, are_replicas_slow || self.round_trip_limit_ms(now_ms).is_some())
             || echoes.is_due_while_alone(now_ms) && self.is_alone_beside_healthy_replica()
         {
-            self.send_echo(now_ms, &self.healthy_echo_voters(), out);
+            self.send_echo(now_ms, &self.echo_partners(), out);
         }
+    }
+
+    /// The healthy voters for an echo. In a long stall, suspected voters are better than none, because a
+    /// fault of this node's own link makes it suspect all of them.
+    fn echo_partners(&self) -> Vec<NodeId> {
+        let mut voters = self.healthy_echo_voters();
+        let is_stall_long = self.diagnosis.delays.all_stalled_ms() > DEAD_PATH_MS;
+        if voters.is_empty() && is_stall_long && self.only_replica().is_some() {
+            voters = self.echo_voters();
+            voters.retain(|voter| self.table.health(*voter) != Health::Failed);
+        }
+        voters
     }
 
     /// The replica of this node's shard, if this node is the master and has exactly one.

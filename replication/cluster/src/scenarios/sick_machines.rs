@@ -276,6 +276,16 @@ fn a_master_steps_down_if_its_echoes_are_refused_although_the_voters_run() {
 }
 
 #[test]
+fn a_stalled_master_tests_its_link_although_it_suspects_the_third_machine() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    w.partition(&[1], &[3, 5], true);
+    w.run(2 * TIMEOUT_MS);
+    delay_replicas(&mut w, 11_000, 0);
+    let has_stepped_down = |w: &World| w.first(|event| matches!(event, Event::StepsDown { .. })).is_some();
+    assert!(w.run_until(6000, has_stepped_down).is_some());
+}
+
+#[test]
 fn a_replica_that_owes_only_a_sync_is_not_blamed_unless_its_echoes_fail() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     delay_replicas(&mut w, 3000, 12_000);
