@@ -347,7 +347,8 @@ impl Echoes {
         self.passes_until_ms.is_some() || now_ms <= self.ended_ms + VALID_MS
     }
 
-    fn recent_failures(&self, now_ms: u64) -> usize {
+    /// How many echoes were late or lost within [`WINDOW_MS`].
+    pub fn recent_failures(&self, now_ms: u64) -> usize {
         self.failures_ms.iter().filter(|failed_ms| **failed_ms + WINDOW_MS >= now_ms).count()
     }
 

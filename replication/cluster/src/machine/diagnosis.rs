@@ -406,11 +406,13 @@ impl Cluster {
     /// The verdict on each replica of this master.
     pub(super) fn verdicts(&self, now_ms: u64, shard: ShardId, shard_config: &ShardConfig) -> Verdicts {
         let round_trip = |replica| self.table.get(replica).map(|peer| peer.round_trip).unwrap_or_default();
+        // If the master pauses too, or its echoes fail too, then the cause may be common to both, such as a
+        // faulty third machine. The replica is no worse than the master, and is needed as a copy.
+        let runs_well = 2 * self.stalls.total_ms(now_ms) < FREQUENT_MS
+            && self.diagnosis.echoes.recent_failures(now_ms) == 0;
         let verdict = |replica| Verdict {
             blame: self.blame(now_ms, shard, shard_config, replica),
-            // If the master pauses too, the replica is no worse than the master, and is needed as a copy.
-            confirms_fault: self.confirms_fault(now_ms, replica)
-                && 2 * self.stalls.total_ms(now_ms) < FREQUENT_MS,
+            confirms_fault: runs_well && self.confirms_fault(now_ms, replica),
             usual_round_trip_ms: round_trip(replica).ms(),
             latest_round_trip_ms: round_trip(replica).latest_ms(),
         };

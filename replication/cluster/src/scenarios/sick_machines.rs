@@ -184,11 +184,20 @@ fn a_replica_that_was_dropped_for_its_link_confirms_the_fault_until_the_link_has
     assert!(w.run_until(15_000, |w| blame_of_replica_4(w) == Blame::Chronic).is_some());
     w.run(200);
     w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas.clear();
+    let own = &w.registry(1).shards[&shard_id(1)];
+    let (expected, from, to) = (own.expected(), own.in_sync.clone(), [node_id(1)].into());
+    w.propose(1, Change::SetInSync { shard: shard_id(1), expected, from, to });
     for is_faulty in [true, false] {
         w.nodes.get_mut(&node_id(4)).unwrap().loses_large_packets = is_faulty;
         w.run(40_000);
         assert_eq!(w.nodes[&node_id(1)].verdicts[&node_id(4)].confirms_fault, is_faulty);
     }
+    // A faulty third machine fails the tests of both members.
+    for on_third_machine in [3, 5] {
+        w.nodes.get_mut(&node_id(on_third_machine)).unwrap().loses_large_packets = true;
+    }
+    w.run(40_000);
+    assert!(!w.nodes[&node_id(1)].verdicts[&node_id(4)].confirms_fault);
 }
 
 #[test]
