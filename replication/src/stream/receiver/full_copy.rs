@@ -24,6 +24,10 @@ pub(super) fn pause_before_copy_ms(failed_copies: u32) -> u64 {
 }
 
 impl FollowTask {
+    pub(super) fn backoff_of_copies_ms(&self) -> u64 {
+        pause_before_copy_ms(self.failed_copies)
+    }
+
     pub(super) async fn begin_copy(
         &mut self,
         start_lsn: Lsn,
@@ -74,7 +78,7 @@ impl FollowTask {
             // The copy is abandoned, because its data may be incomplete. A new copy begins from the start.
             Err(error) => {
                 self.failed_copies += 1;
-                let pause_ms = pause_before_copy_ms(self.failed_copies);
+                let pause_ms = self.backoff_of_copies_ms();
                 let (received_bytes, missing_bytes) = copy.received_and_missing_bytes();
                 tracing::warn!(%error, received_bytes, missing_bytes, pause_ms, "a copy of the master's data has failed, and will be retried after a pause. If the disk is full, free at least as many bytes as missing_bytes shows");
                 Err(error.into())

@@ -32,7 +32,6 @@ mod applying;
 mod full_copy;
 
 use error::FollowError;
-use full_copy::pause_before_copy_ms;
 
 /// Pause between two attempts to reach the master: first and longest.
 const PAUSE_MS: u64 = 50;
@@ -219,7 +218,7 @@ impl FollowTask {
     fn pause_ms(&self, usual_ms: u64) -> u64 {
         match self.copy {
             Some(_) => usual_ms,
-            None => usual_ms.max(pause_before_copy_ms(self.failed_copies)),
+            None => usual_ms.max(self.backoff_of_copies_ms()),
         }
     }
 

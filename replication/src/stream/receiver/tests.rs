@@ -6,7 +6,7 @@ use holdfast_ids::{SlotId, SlotSequence};
 use holdfast_net::wire::hello::Identity;
 use holdfast_storage::store::StoreConfig;
 
-use super::full_copy::COPY_PAUSE_MAX_MS;
+use super::full_copy::{COPY_PAUSE_MAX_MS, pause_before_copy_ms};
 use super::*;
 
 #[tokio::test(flavor = "current_thread")]
