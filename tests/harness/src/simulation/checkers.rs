@@ -8,7 +8,9 @@ use holdfast_storage::slots::MigrationPhase;
 use holdfast_storage::{MigrationNote, QUEUED};
 
 use super::applications::LOCK_MS;
+use super::conditions::Conditions;
 use super::findings::Finding;
+use super::layout::Layout;
 use super::load::Load;
 use super::operators::{Line, ask, lines};
 use super::run::Simulation;
@@ -30,7 +32,16 @@ impl Simulation {
     pub fn check_available(&mut self) -> Result<(), String> {
         let begin = self.elapsed();
         let timeout = self.conditions.timeline(WHOLE_AFTER);
-        if let Err(missing) = self.wait_until_whole(timeout) {
+        let mut whole = self.wait_until_whole(timeout);
+        // Each pause takes one of several replicas out of the in-sync set for some seconds. With three
+        // replicas, all of them may never be in the set at the same time while the pauses last.
+        if whole.is_err() && self.layout == Layout::FourAndTwo && !self.conditions.pause.is_zero() {
+            let conditions = self.conditions;
+            self.set_conditions(Conditions { pause: Duration::ZERO, ..conditions });
+            whole = self.wait_until_whole(timeout);
+            self.set_conditions(conditions);
+        }
+        if let Err(missing) = whole {
             let ended = self.nodes.iter().find_map(|node| Some((node.index, node.ended()?)));
             return Err(match ended {
                 Some((node, why)) => format!("{}: n{node}: {why}", Finding::DoesNotStart),
