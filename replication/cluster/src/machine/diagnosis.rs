@@ -358,7 +358,8 @@ impl Cluster {
     fn hears_no_other_machine(&self, now_ms: u64) -> bool {
         let is_heard =
             |voter: &NodeId| self.table.get(*voter).is_some_and(|peer| peer.heard_within(now_ms, OUTAGE_MS));
-        !self.echo_voters().iter().any(is_heard)
+        let voters = self.echo_voters();
+        if voters.is_empty() { self.is_cut_off(now_ms) } else { !voters.iter().any(is_heard) }
     }
 
     pub(super) fn on_echo_done(&mut self, now_ms: u64, done: &Done) {

@@ -440,14 +440,17 @@ fn several_stalled_replicas_are_not_blamed_and_their_master_steps_down_even_with
 
 #[test]
 fn a_master_that_is_cut_off_from_all_its_replicas_but_not_from_the_voters_steps_down() {
-    let mut w = on_three_machines(2, FormatLevel::ECHOES);
-    w.partition(&[1], &[4, 7], true);
-    delay_replicas(&mut w, 9000, 0);
-    w.run(3 * TIMEOUT_MS);
-    let has_stepped_down = |w: &World| w.first(|event| matches!(event, Event::StepsDown { .. })).is_some();
-    assert!(!has_stepped_down(&w));
-    delay_replicas(&mut w, 11_000, 0);
-    assert!(w.run_until(3000, has_stepped_down).is_some());
+    for level in [FormatLevel::FIRST, FormatLevel::ECHOES] {
+        let mut w = on_three_machines(2, level);
+        w.partition(&[1], &[4, 7], true);
+        delay_replicas(&mut w, 9000, 0);
+        w.run(3 * TIMEOUT_MS);
+        let has_stepped_down =
+            |w: &World| w.first(|event| matches!(event, Event::StepsDown { .. })).is_some();
+        assert!(!has_stepped_down(&w));
+        delay_replicas(&mut w, 11_000, 0);
+        assert!(w.run_until(3000, has_stepped_down).is_some());
+    }
 }
 
 #[test]
