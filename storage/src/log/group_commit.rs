@@ -242,8 +242,11 @@ impl Log {
             (writer.active.end_lsn.min(limit), writer.active.file.clone(), files)
         };
         // In a simulation, the caller has already waited for the simulated disk's delay.
+        // A real sync would not end while the disk hangs, so the hang must not be recorded as a slow sync.
         #[cfg(feature = "simulation")]
-        let delay_us = (self.sync_delay().as_micros() as u64).max(1000 * self.syncing.running_ms());
+        let waited_ms = if self.disk_hangs() { 0 } else { self.syncing.running_ms() };
+        #[cfg(feature = "simulation")]
+        let delay_us = (self.sync_delay().as_micros() as u64).max(1000 * waited_ms);
         let _busy = self.syncing.begin();
         let started_us = clock::monotonic_us();
         for file in files.iter().chain([&active]) {
