@@ -208,6 +208,9 @@ impl Cluster {
         }
         match self.joining.on_meet(&self.registry, self.me, self.may_join(), &request, &sender) {
             Verdict::Welcome => self.welcome(now_ms, sender, request.token, out),
+            // The MEET was meant for the lost member at this address. If this node admitted the sender, the
+            // two would form a cluster of their own. The sender repeats its MEET.
+            Verdict::Admit if self.waits_to_replace_member(now_ms) => {}
             Verdict::Admit if request.is_automatic => match self.check_vacancy(now_ms, &request.node.address)
             {
                 Ok(()) => {

@@ -58,6 +58,23 @@ fn an_empty_node_takes_the_place_of_a_lost_master_or_replica() {
 }
 
 #[test]
+fn an_empty_node_that_waits_for_its_place_forms_no_cluster_with_another_node() {
+    const ADDED: u8 = 8;
+    let mut w = three_and_three(1);
+    w.add_lone(ADDED, "a");
+    w.kill(4);
+    start_empty(&mut w, 4);
+    w.run(500);
+    w.command(NEW, Input::Seed(target(2)));
+    w.run(100);
+    w.command(ADDED, asked(AdminRequest::Meet(target(NEW))));
+    w.run(100);
+    assert_eq!(w.registry(NEW).nodes.len(), 1);
+    ask_for(&mut w, HEALED_MS);
+    assert!(members(&w).contains(&NEW), "{:?}", members(&w));
+}
+
+#[test]
 fn the_old_member_is_removed_only_after_its_vote_has_moved() {
     for seed in 1..10 {
         let mut w = World::with(cluster(1, 2), seed);
