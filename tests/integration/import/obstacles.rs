@@ -1,9 +1,14 @@
 //! An import key by key says what it cannot copy before it copies the first key.
 
+use std::process::Command;
+
 use holdfast_harness::cluster::ClusterUnderTest;
 use holdfast_harness::process::Node;
+use holdfast_harness::timers::Timers;
 
+use super::support::{Import, SOURCE_OPTIONS, directory, lone_node, newest_peer, target_cluster};
 use crate::BINARY;
+use crate::slot_migration::migrations::{move_slots, two_masters};
 use crate::tool::{assert_has, tool};
 
 #[test]
@@ -32,4 +37,42 @@ fn all_obstacles_are_reported_before_the_first_key_is_copied() {
     tool(&format!("config set timeout 800 --node {to}")).unwrap();
     let text = import(" --with-users --without FT.*").unwrap();
     assert!(text.contains("1 user copied") && !text.contains("warning"), "{text}");
+}
+
+#[test]
+fn a_slot_that_leaves_and_comes_back_during_the_copy_fails_the_import() {
+    let source = target_cluster("slot-returns");
+    let target = lone_node("slot-returns");
+    let (owner, other) = two_masters(&source, 0);
+    let key = source.key_served_by(owner, "key");
+    source.client(owner).run_all(&[&format!("SET {key} 1"), "ACL SETUSER shop on >secret"]);
+    target.say("CLIENT PAUSE 600000 WRITE");
+    let from = source.nodes[owner].address().to_string();
+    let to = target.address().to_string();
+    let mut import = Import::of(Command::new(BINARY).args(["import", "--from", &from, "--to", &to]));
+    // The warning about the user is the last output before the copy.
+    import.wait_for("--with-users");
+    move_slots(&source, owner, other, 0, 0);
+    move_slots(&source, other, owner, 0, 0);
+    target.say("CLIENT UNPAUSE");
+    assert_has(&import.end(false), &["have changed owners during the copy"]);
+    assert_has(&tool(&format!("import --from {from} --to {to} --replace")).unwrap(), &["1 key copied"]);
+}
+
+#[test]
+fn a_half_moved_slot_at_the_source_is_reported_before_the_copy_and_fails_the_import() {
+    let source = ClusterUnderTest::formed_of(
+        &newest_peer(),
+        directory("half-moved", "source"),
+        Timers::Medium,
+        SOURCE_OPTIONS,
+        None,
+    );
+    let target = lone_node("half-moved");
+    let (owner, other) = two_masters(&source, 0);
+    assert_eq!(source.nodes[other].say(&format!("CLUSTER SETSLOT 0 IMPORTING {}", source.id(owner))), "OK");
+    let import = format!("import --from {} --to {}", source.nodes[owner].address(), target.address());
+    assert_has(&tool(&import).unwrap_err(), &["warning: a slot is being moved", "redis-cli --cluster fix"]);
+    source.nodes[other].say("CLUSTER SETSLOT 0 STABLE");
+    tool(&import).unwrap();
 }

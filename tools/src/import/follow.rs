@@ -12,9 +12,10 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::compare::Comparison;
 use super::control::{self, ASKED, REFUSED, TAKEN};
-use super::live::{Live, moves_slots};
+use super::live::Live;
 use super::replay::Tally;
 use super::sentinels::Sentinels;
+use super::slot_moves::moves_slots;
 use super::switch::{FINISHED, Outcome, Switch, SwitchOptions, leave_source, run_hook};
 use super::target::{StartOver, State, Target};
 use super::users::copy_users;

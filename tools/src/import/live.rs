@@ -34,12 +34,6 @@ pub(super) struct Live {
     unapplied: VecDeque<(Instant, Vec<u64>)>,
 }
 
-/// Whether this master of a cluster is migrating or importing a slot, key by key.
-pub(super) fn moves_slots(master: &mut NodeClient) -> Result<bool> {
-    let nodes: String = master.call(&["CLUSTER", "NODES"])?;
-    Ok(nodes.contains("->-") || nodes.contains("-<-"))
-}
-
 /// Number of the source's shards, from the state of the target's first master; 0 before the copy has begun.
 pub(super) fn shards_in(state: &State) -> usize {
     let owners =

@@ -29,6 +29,8 @@ mod spread;
 mod replay;
 /// Finds what an import key by key cannot copy, before it begins.
 mod obstacles;
+/// Notices slots that move at the source.
+mod slot_moves;
 /// An import from files.
 mod files;
 /// A queue of bytes on disk.
@@ -62,7 +64,7 @@ use clap::Args;
 
 use crate::client::connections::{Source, Target};
 use crate::client::login::{Login, SourceLogin};
-use crate::client::nodes::{NodeClient, NodeLine};
+use crate::client::nodes::NodeClient;
 use crate::client::partitioned::{Outcome, copy_parts};
 use crate::client::retry::through_failovers;
 use crate::client::servers::{Masters, Servers};
@@ -71,6 +73,7 @@ use copy::{Copier, Counts};
 use follow::Follow;
 use obstacles::{Selection, Survey};
 use replay::Tally;
+use slot_moves::SlotWatch;
 use switch::SwitchOptions;
 
 /// Arguments of `holdfast import`.
@@ -248,6 +251,10 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         without: &arguments.without,
         with_users: arguments.with_users,
     };
+    let slots = SlotWatch::begin(&sources, from_login)?;
+    let slot_problem = || slots.as_ref()?.check().err().map(|error| format!("{error:#}"));
+    let early_slot_problem = slot_problem();
+    early_slot_problem.iter().for_each(|problem| print_line(format!("warning: {problem}")));
     let Survey { indexes: definitions, mut problems } =
         obstacles::check(&selection, &sources, from_servers, to_servers)?;
     // Users come first, so that a rule that the target rejects is found before the long copy.
@@ -273,7 +280,9 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         for database in source.databases()? {
             let target = target.database(database);
             source.select(database)?;
-            Copier::new(&mut source, target, arguments.replace, &mut counts).copy_all(&arguments.pattern)?;
+            Copier::new(&mut source, target, arguments.replace, &mut counts)
+                .copy_all(&arguments.pattern)
+                .context("the copy is incomplete. Remove the cause, and run the import again")?;
         }
         if !is_from_cluster && is_to_cluster {
             parts = copy_parts(&mut source, &mut target, &arguments.pattern, arguments.replace)?;
@@ -285,13 +294,8 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
             ));
         }
     }
-    if is_from_cluster {
-        problems.extend(
-            check_owners_unchanged(&sources, from_login)
-                .err()
-                .map(|error| format!("{error:#}. Run the import again")),
-        );
-    }
+    // A slot that was half moved at the start may be whole by now, but the copy may still lack its keys.
+    problems.extend(slot_problem().or(early_slot_problem));
     // Raise them again, because the source may have issued more tokens during the copy.
     if are_tokens_raised {
         raise_tokens(&sources, from_login, &target);
@@ -342,30 +346,6 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     if problems.is_empty() { Ok(()) } else { bail!("{}", problems.join("; ")) }
 }
 
-/// Fails if the copy may have missed keys, because their slot has moved to a master that was already copied
-/// or is new. Every master is asked, because a single node may not have heard of the change yet.
-fn check_owners_unchanged(sources: &Masters, login: &Login) -> Result<()> {
-    for master in sources.connect(login) {
-        let now = master.and_then(|mut master| master.members());
-        let now = now.context("cannot check whether slots have moved during the copy")?;
-        if have_owners_changed(sources.members.as_deref(), now.as_deref()) {
-            bail!("slots of {} have changed owners during the copy, so keys may be missing", sources.asked);
-        }
-    }
-    Ok(())
-}
-
-/// A failover counts as a change, because the new master's epoch would hide a slot that has left and come
-/// back.
-fn have_owners_changed(before: Option<&[NodeLine]>, now: Option<&[NodeLine]>) -> bool {
-    let [before, now] = [before, now].map(|lines| {
-        let owners = lines.unwrap_or_default().iter().filter(|line| !line.slots.is_empty());
-        // A master gets a new epoch with each slot that it receives, also with one that has come back.
-        BTreeSet::from_iter(owners.map(|line| (&line.id, &line.epoch, line.slot_numbers())))
-    });
-    before != now
-}
-
 /// Raises the target's fencing tokens above the source's, and returns whether that has succeeded. A failure
 /// is a warning and not an error, because most applications use no locks, and a user who may only read and
 /// write keys cannot access the tokens.
@@ -399,30 +379,4 @@ fn processes(nodes: &[(String, u16)], login: &Login) -> Result<BTreeSet<String>>
         info.get("run_id").cloned().with_context(|| format!("{host}:{port} reports no run_id"))
     };
     nodes.iter().map(id).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_change_of_a_slots_owner_during_the_copy_is_noticed() {
-        let master = |id: &str, slots: &str| NodeLine {
-            id: id.into(),
-            slots: vec![slots.into()],
-            ..NodeLine::default()
-        };
-        let replica = NodeLine { id: "replica".into(), master: Some("a".into()), ..NodeLine::default() };
-        let before = [master("a", "0-99"), master("b", "100-16383"), replica];
-        let has_moved = |now: [NodeLine; 2]| have_owners_changed(Some(&before), Some(&now));
-        assert!(!has_moved([master("b", "100-16383"), master("a", "0-99")]));
-        assert!(has_moved([master("replica", "0-99"), master("b", "100-16383")]));
-        assert!(has_moved([master("a", "0-100"), master("b", "101-16383")]));
-        assert!(has_moved([master("new", "0-99"), master("b", "100-16383")]));
-        assert!(has_moved([NodeLine { epoch: "9".into(), ..master("a", "0-99") }, master("b", "100-16383")]));
-        assert!(
-            have_owners_changed(Some(&before), Some(&[NodeLine::default()])),
-            "the asked node was removed"
-        );
-    }
 }

@@ -16,8 +16,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::compare::Comparison;
-use super::live::{Live, moves_slots};
+use super::live::Live;
 use super::sentinels::Sentinels;
+use super::slot_moves::moves_slots;
 use super::target::{State, Target};
 use super::write_block::{self, WriteBlock};
 use crate::client::nodes::{NodeClient, parse_address};
