@@ -145,6 +145,13 @@ fn is_formed(nodes: &[NodeToJoin]) -> Result<bool> {
     };
     if let Some(member) = nodes.iter().find(has_all) {
         let Some(outside) = nodes.iter().find(|node| !member.knows(node)) else { return Ok(true) };
+        ensure!(
+            !member.members.iter().any(|line| line.is_at(&outside.client.address)),
+            "{} has lost its data since it joined the cluster. Nothing was changed. To see what to do, run \
+             holdfast status --node {}",
+            outside.client.address,
+            member.client.address
+        );
         bail!(
             "{} is in a cluster that has all slots, but {} is not. Nothing was changed; to add that node: holdfast cluster add",
             member.client.address,
