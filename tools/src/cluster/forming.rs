@@ -233,9 +233,9 @@ pub(super) fn check_no_strangers(nodes: &[NodeToJoin]) -> Result<()> {
         if let Some(stranger) = node.members.iter().find(is_stranger) {
             ensure!(
                 nodes.iter().all(|named| !stranger.is_at(&named.client.address)),
-                "{} has lost its data since it joined. Run holdfast cluster remove {} --node {}, and then this \
-                 command again. If the removal fails because too few members are left to agree on it, start all \
-                 nodes that have no data of yours with empty directories",
+                "{} has lost its data since it joined. Run holdfast cluster remove {} --node {}, and then \
+                 this command again. If the removal fails because too few members are left to agree on it, \
+                 start all nodes that have no data of yours with empty directories",
                 stranger.address(),
                 stranger.id,
                 node.client.address

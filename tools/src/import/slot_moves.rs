@@ -1,5 +1,5 @@
-//! Notices slots that move at the source. An import key by key copies one master after the other, so it misses
-//! the keys that move to a master that it has already copied.
+//! Notices slots that move at the source. An import key by key copies one master after the other, so it
+//! misses the keys that move to a master that it has already copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,14 +49,15 @@ impl<'a> SlotWatch<'a> {
                 || !migrations.is_subset(&self.earlier_migrations)
             {
                 bail!(
-                    "slots of {} have changed owners during the copy, so keys may be missing. Run the import again",
+                    "slots of {} have changed owners during the copy, so keys may be missing. Run the \
+                     import again",
                     self.sources.asked
                 );
             }
             ensure!(
                 !moves_slots(&mut master).context(UNKNOWN)?,
-                "a slot is being moved to or from {0}, so some of its keys may not be copied. Finish the move \
-                 (redis-cli --cluster fix {0}), and run the import again",
+                "a slot is being moved to or from {0}, so some of its keys may not be copied. Finish the \
+                 move (redis-cli --cluster fix {0}), and run the import again",
                 master.address
             );
         }
@@ -64,8 +65,8 @@ impl<'a> SlotWatch<'a> {
     }
 }
 
-/// The names of the migrations of whole slots (CLUSTER MIGRATESLOTS) that this master has completed. They reveal
-/// a slot that has left and come back, because holdfast changes no epoch when a slot moves.
+/// The names of the migrations of whole slots (CLUSTER MIGRATESLOTS) that this master has completed. They
+/// reveal a slot that has left and come back, because holdfast changes no epoch when a slot moves.
 fn successful_migrations(master: &mut NodeClient) -> Result<BTreeSet<String>> {
     let migrations = match master.call::<Vec<BTreeMap<String, String>>>(&["CLUSTER", "GETSLOTMIGRATIONS"]) {
         // Redis, and Valkey before version 9, do not have this command.

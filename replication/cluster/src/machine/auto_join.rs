@@ -50,7 +50,7 @@ impl Cluster {
         self.is_empty_and_alone().then(|| self.auto_join.stopped_by.or(latest).unwrap_or(Obstacle::NoAnswer))
     }
 
-    /// Whether this node is empty, and a cluster has told it to wait a moment before it takes a member's place.
+    /// Whether this node is empty, and a cluster has told it to wait before it takes a member's place.
     pub(super) fn waits_to_replace_member(&self, now_ms: u64) -> bool {
         matches!(self.obstacle_of(now_ms, self.me), Some(Obstacle::NotFailed | Obstacle::NoMaster))
     }
