@@ -178,6 +178,14 @@ fn the_steps_of_an_aggregation_have_a_limited_number_of_arguments() {
 }
 
 #[test]
+fn no_field_can_be_loaded_after_the_rows_are_grouped() {
+    let dialogue = "
+        FT.AGGREGATE shop * GROUPBY 0 LOAD 1 price => LOAD must come before GROUPBY
+        FT.AGGREGATE shop * GROUPBY 0 LOAD * => LOAD must come before GROUPBY";
+    check(&mut shop().client(), dialogue);
+}
+
+#[test]
 fn cursors_leave_half_of_the_free_memory_to_writes() {
     let node = Node::temporary(SUITE.binary, &[]);
     let mut client = node.client();

@@ -123,6 +123,9 @@ impl<'a> GivenSteps<'a> {
     pub fn read(&mut self, word: &[u8], options: &mut OptionReader<'a>) -> CommandResult<bool> {
         let unread_before = options.rest().len();
         let step = match &word.to_ascii_uppercase()[..] {
+            b"LOAD" if self.steps.iter().any(|step| matches!(step, Given::Group(..))) => {
+                return Err(CommandError::err("LOAD must come before GROUPBY"));
+            }
             b"LOAD" if options.takes("*") => {
                 self.loads_all = true;
                 return Ok(true);
@@ -329,9 +332,6 @@ impl<'a> Plan<'a> {
     /// cursor.
     fn add(&mut self, given: Given<'_>, settings: &Settings<'_>, is_limited: bool) -> CommandResult {
         let step = match given {
-            Given::Load(_) if self.is_grouped => {
-                return Err(CommandError::err("LOAD must come before GROUPBY"));
-            }
             Given::Load(mut list) => {
                 while let Some(name) = list.next_word().map(without_at) {
                     let shown = list.alias()?.map_or(name, str::as_bytes);
