@@ -13,7 +13,6 @@ use crate::schema::Schema;
 const CURSORS_MAX: usize = 4096;
 /// The number of cursors that one connection may have opened. Redis allows as many for one index.
 const CLIENT_CURSORS_MAX: usize = 128;
-pub(crate) const IDLE_MS_MAX: usize = 300_000;
 
 /// Identifies a search that a transaction or script has run, by the client and the time.
 #[derive(Clone, Copy)]

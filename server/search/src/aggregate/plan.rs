@@ -7,7 +7,6 @@ use super::expression::{Expression, Input};
 use super::reducers::Reducer;
 use super::steps::Step;
 use crate::cell::Digits;
-use crate::cursors::IDLE_MS_MAX;
 use crate::options::{SearchOptions, shown};
 use crate::property::{PROPERTIES_MAX, Property};
 use crate::query::{Query, Settings};
@@ -19,6 +18,9 @@ const STEPS_MAX: usize = 64;
 const ARGUMENTS_MAX: usize = 8192;
 /// A sort without MAX, LIMIT or a cursor keeps this many rows, as in the search module. So does FT.HYBRID.
 const DEFAULT_ROWS: usize = 10;
+/// How long an unread cursor is kept without MAXIDLE, as in the search module. MAXIDLE needs no upper limit,
+/// because the cursors of a client that keeps too many give way to those of other clients.
+const DEFAULT_IDLE_MS: usize = 300_000;
 
 /// A step as the client gave it. It can be interpreted only after the query and its parameters are known, and
 /// the parameters may come later in the request.
@@ -201,11 +203,9 @@ impl<'a> Plan<'a> {
             match (&word.to_ascii_uppercase()[..], &mut cursor) {
                 (b"ADDSCORES", _) => has_scores = true,
                 (b"WITHCOUNT" | b"WITHOUTCOUNT", _) => {}
-                (b"WITHCURSOR", _) => cursor = Some(WithCursor { count: 1000, idle_ms: IDLE_MS_MAX }),
+                (b"WITHCURSOR", _) => cursor = Some(WithCursor { count: 1000, idle_ms: DEFAULT_IDLE_MS }),
                 (b"COUNT", Some(WithCursor { count, .. })) => *count = options.count("COUNT")?.max(1),
-                (b"MAXIDLE", Some(WithCursor { idle_ms, .. })) => {
-                    *idle_ms = options.count("MAXIDLE")?.clamp(1, IDLE_MS_MAX)
-                }
+                (b"MAXIDLE", Some(WithCursor { idle_ms, .. })) => *idle_ms = options.count("MAXIDLE")?.max(1),
                 _ if given.read(word, &mut options)? => {}
                 _ => settings.read(word, &mut options, "FT.AGGREGATE")?,
             }
@@ -393,5 +393,18 @@ impl<'a> Plan<'a> {
         };
         self.steps.push(step);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn maxidle_may_be_longer_than_the_default() {
+        let schema = Schema::parse("index", &["SCHEMA", "t", "TAG"].map(str::as_bytes)).unwrap();
+        let words = ["WITHCURSOR", "MAXIDLE", "3600000"].map(str::as_bytes);
+        let plan = Plan::parse(b"*", OptionReader::new(&words), Settings::default(), &schema).unwrap();
+        assert_eq!(plan.cursor.unwrap().idle_ms, 3_600_000);
     }
 }
