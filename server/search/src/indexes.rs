@@ -43,6 +43,7 @@ pub struct Indexes {
     room_bytes: AtomicU64,
     index_bytes: AtomicU64,
     cursor_bytes: AtomicU64,
+    schema_bytes: AtomicU64,
 }
 
 #[derive(Default)]
@@ -62,6 +63,8 @@ pub(crate) struct State {
 /// One index, and the state of its build.
 pub(crate) struct Entry {
     pub schema: Arc<Schema>,
+    /// The memory of `schema`. It is remembered, because it is added up whenever any definition changes.
+    schema_bytes: u64,
     pub index: Index,
     pub stage: Stage,
     /// A number that changes whenever the index is cleared to be rebuilt. Searches must check it, because
@@ -199,6 +202,7 @@ pub(crate) fn pending_bytes(read: &Read) -> usize {
 impl Entry {
     fn new(schema: Schema, passes: &mut Passes) -> Self {
         Self {
+            schema_bytes: schema.memory_bytes() as u64,
             schema: Arc::new(schema),
             index: Index::default(),
             stage: passes.first_stage(),
@@ -242,6 +246,7 @@ impl Indexes {
             room_bytes: AtomicU64::new(u64::MAX),
             index_bytes: AtomicU64::new(0),
             cursor_bytes: AtomicU64::new(0),
+            schema_bytes: AtomicU64::new(0),
         }
     }
 
@@ -254,9 +259,13 @@ impl Indexes {
         self.room_bytes.load(Relaxed)
     }
 
-    /// Bytes of memory of all indexes, without their cursors.
+    /// Bytes of memory of all indexes, without their schemas and cursors.
     pub(crate) fn index_bytes(&self) -> u64 {
         self.index_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn schema_bytes(&self) -> u64 {
+        self.schema_bytes.load(Relaxed)
     }
 
     pub(crate) fn cursor_bytes(&self) -> u64 {
@@ -383,6 +392,7 @@ impl Indexes {
                 self.rebuild(entry, passes);
             }
         }
+        self.schema_bytes.store(entries.values().map(|entry| entry.schema_bytes).sum(), Relaxed);
         passes.next_version();
         state.prune_passes();
         state.catalog = Arc::new(Catalog::new(schemas));

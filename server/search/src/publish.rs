@@ -149,7 +149,7 @@ impl Indexer for Indexes {
     }
 
     fn memory_bytes(&self) -> u64 {
-        self.index_bytes() + self.cursor_bytes()
+        self.index_bytes() + self.schema_bytes() + self.cursor_bytes()
     }
 }
 

@@ -156,6 +156,21 @@ impl Schema {
         self.fields.iter().position(|field| field.name.as_bytes() == name)
     }
 
+    /// About how many bytes of memory the definition takes.
+    pub fn memory_bytes(&self) -> usize {
+        /// An allowance for the allocator's rounding of one string or list.
+        const ALLOCATION_BYTES: usize = 16;
+        /// An allowance for each step of a parsed JSON path.
+        const PATH_STEP_BYTES: usize = 96;
+        let of_text = |text: &String| size_of::<String>() + ALLOCATION_BYTES + text.len();
+        let of_field = |field: &Field| {
+            let steps = field.path.as_ref().map_or(0, |_| field.source.split(['.', '[']).count());
+            size_of::<Field>() + of_text(&field.name) + of_text(&field.source) + steps * PATH_STEP_BYTES
+        };
+        let texts = self.prefixes.iter().chain(self.stopwords.0.iter().flatten()).chain([&self.name]);
+        size_of::<Self>() + texts.map(of_text).chain(self.fields.iter().map(of_field)).sum::<usize>()
+    }
+
     pub fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
     }

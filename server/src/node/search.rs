@@ -300,7 +300,7 @@ impl Node {
         is_due()
     }
 
-    /// Bytes of memory of the indexes and their cursors.
+    /// Bytes of memory of the indexes, their schemas and their cursors.
     pub fn index_bytes(&self) -> u64 {
         self.search.indexes.memory_bytes()
     }

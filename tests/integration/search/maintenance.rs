@@ -166,10 +166,14 @@ fn one_script_cannot_fill_the_memory_through_many_indexes() {
 fn an_update_keeps_the_long_fields_that_it_does_not_change_and_replaces_the_others() {
     let node = Node::temporary(SUITE.binary, &[]);
     let long = "·filler".repeat(30);
+    let definitions = "
+        FT.CREATE hashes SCHEMA title TEXT SORTABLE body TEXT views NUMERIC
+        FT.CREATE documents ON JSON SCHEMA $.notes[*] AS notes TEXT";
+    check(&mut node.client(), definitions);
+    let index_bytes = || node.client().info::<u64>("search_used_memory_indexes");
+    let empty_bytes = index_bytes();
     let dialogue = format!(
         r#"
-        FT.CREATE hashes SCHEMA title TEXT SORTABLE body TEXT views NUMERIC
-        FT.CREATE documents ON JSON SCHEMA $.notes[*] AS notes TEXT
         HSET a title zebra{long} body tea{long} => 2
         HSET b title apple{long} body tea{long} => 2
         HINCRBY a views 1 => 1
@@ -183,10 +187,25 @@ fn an_update_keeps_the_long_fields_that_it_does_not_change_and_replaces_the_othe
         FT.SEARCH documents tea NOCONTENT => = 1 c
         JSON.SET c $.notes[0] "cup"
         FT.SEARCH documents cup·-@notes:tea NOCONTENT => = 1 c
-        DEL a b c => 3
-        INFO modules => search_used_memory_indexes:0"#
+        DEL a b c => 3"#
     );
     check(&mut node.client(), &dialogue);
+    assert_eq!(index_bytes(), empty_bytes);
+}
+
+#[test]
+fn the_definitions_of_indexes_count_towards_maxmemory() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let mut client = node.client();
+    let limit = client.info::<u64>("used_memory") + (2 << 20);
+    check(&mut client, &format!("CONFIG SET maxmemory {limit}"));
+    // As stored text, 200 of these definitions would fit.
+    let fields = String::from_iter((0..256).map(|field| format!(" f{field} TAG")));
+    let create = |index: &usize| client.say(&format!("FT.CREATE {index} SCHEMA{fields}")) == "OK";
+    let created = (0..200).take_while(create).count();
+    assert!((10..100).contains(&created), "{created}");
+    (0..created).for_each(|index| check(&mut client, &format!("FT.DROPINDEX {index}")));
+    assert_eq!(client.info::<u64>("search_used_memory_indexes"), 0);
 }
 
 #[test]
