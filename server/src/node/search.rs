@@ -66,11 +66,16 @@ impl Node {
         });
     }
 
+    /// Whether this node is building an index, for whatever reason.
+    pub fn builds_indexes(&self) -> bool {
+        self.search.indexes.has_unbuilt()
+    }
+
     /// Whether this node is still building the indexes that it lost by a start, a full copy or a reload of
     /// slots. A rolling restart must wait for that. A build after FT.CREATE does not count, because all
     /// members run it at the same time.
     pub fn is_restoring_indexes(&self) -> bool {
-        self.search.is_starting.load(Relaxed) && self.search.indexes.has_unbuilt()
+        self.search.is_starting.load(Relaxed) && self.builds_indexes()
     }
 
     /// The state of this node's indexes, for the choice of a successor.

@@ -104,6 +104,21 @@ fn a_node_that_cannot_search_is_not_ok_and_does_not_take_over() {
 }
 
 #[test]
+fn a_planned_switch_waits_until_the_standby_has_built_its_indexes() {
+    let ((source, from), (standby, to)) = (lone_node("built", &[]), lone_node("building", &[]));
+    let fill =
+        "local·text=string.rep('green·teas·',500)·for·i=1,2000·do·redis.call('HSET',i,'text',text)·end";
+    check(&mut source.client(), &format!("EVAL {fill}·return·1 0 => 1"));
+    let _service = Service::follow(&from, &to, &[]);
+    let info = |field| standby.client().info::<u64>(field);
+    wait_until("the copy", || tool(&format!("standby status --to {to}")).is_ok());
+    check(&mut source.client(), "FT.CREATE shop SCHEMA text TEXT");
+    wait_until("the definition to arrive", || info("search_number_of_indexes") == 1);
+    tool(&format!("standby switch --to {to}")).unwrap();
+    assert_eq!(info("search_indexes_building"), 0);
+}
+
+#[test]
 fn a_replica_set_has_the_indexes_of_a_live_import_when_that_is_ready_and_after_the_source_is_lost() {
     let (mut redis, module) = (Node::redis_server(), Node::temporary(SUITE.binary, &[]));
     let set = ReplicaSet::formed(SUITE, "import", &[]);

@@ -57,6 +57,11 @@ pub fn check_ready(pair: &Pair, side: usize, session: &Session, max_pause: Durat
     if let Some(Master { address, .. }) = masters.find(|it| it.state.has_previous_password) {
         bail!("{address} has requirepass-previous: first finish the change of the password");
     }
+    if let Some(Master { address, .. }) = pair.sides[side].masters.iter().find(|it| it.state.builds_indexes) {
+        bail!(
+            "{address} is still building its search indexes, so searches would have to wait after the switch"
+        );
+    }
     let ages: Option<Vec<u64>> = session.progress().iter().map(|it| it.behind_ms(it.heard_ms)).collect();
     // Even an idle standby is reported as about a quarter of a second behind.
     let behind = ages.and_then(|all| all.into_iter().max()).context("the copy is not complete")?;

@@ -161,6 +161,7 @@ pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
         is_master: true,
         has_indexes: node.has_index_definitions(),
         cannot_search: node.is_sharded() || !node.config.snapshot().search_indexes,
+        builds_indexes: node.builds_indexes(),
         has_previous_password: !node.config.snapshot().requirepass_previous.is_empty(),
         format_level: node.store.slots().format_level().0,
         node: Id(node.store.node_id().0),

@@ -478,13 +478,16 @@ pub struct State {
     pub format_level: u16,
     /// Whether the node has the setting `requirepass-previous`.
     pub has_previous_password: bool,
-    /// Whether the node has the definition of a search index. This field and the next one exist since version
-    /// 1.1.
+    /// Whether the node has the definition of a search index. This field and the later ones exist since
+    /// version 1.1.
     #[serde(default)]
     pub has_indexes: bool,
     /// Whether the node's layout or settings make search impossible.
     #[serde(default)]
     pub cannot_search: bool,
+    /// Whether the node is building a search index.
+    #[serde(default)]
+    pub builds_indexes: bool,
 }
 
 /// The argument of HF.STANDBY READ.
