@@ -472,6 +472,12 @@ impl Handle {
         self.status.set_hangs(hangs);
     }
 
+    /// Sets whether this node is still building its search indexes after a start or a full copy. Meanwhile,
+    /// `cluster-rebalance-masters` moves no master to it.
+    pub fn set_restores_indexes(&self, restores_indexes: bool) {
+        self.status.set_restores_indexes(restores_indexes);
+    }
+
     /// Returns when the driver has handled this request, which shows that the bus does not hang.
     pub async fn ping_driver(&self) {
         // An error means that the driver has stopped. That is not a hang.

@@ -40,6 +40,7 @@ pub struct Status {
     /// The time until which this node's ACL users are known to be current, in the time of `platform::now_ms`.
     pub(crate) users_known_until_ms: AtomicU64,
     hangs: AtomicBool,
+    restores_indexes: AtomicBool,
     memory_left: AtomicU64,
     replicas: Mutex<Vec<ReplicaInfo>>,
     slow_writes: Mutex<Option<SlowWrites>>,
@@ -85,6 +86,7 @@ impl Status {
             lease_until_ms: AtomicU64::new(0),
             users_known_until_ms: AtomicU64::new(0),
             hangs: AtomicBool::new(false),
+            restores_indexes: AtomicBool::new(false),
             memory_left: AtomicU64::new(u64::MAX),
             replicas: Mutex::default(),
             slow_writes: Mutex::default(),
@@ -185,6 +187,15 @@ impl Status {
     /// Sets whether a thread of this node that serves clients hangs.
     pub fn set_hangs(&self, hangs: bool) {
         self.hangs.store(hangs, Ordering::Relaxed);
+    }
+
+    /// See [`holdfast_cluster::gossip::message::LinkReport::restores_indexes`].
+    pub(crate) fn restores_indexes(&self) -> bool {
+        self.restores_indexes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_restores_indexes(&self, restores_indexes: bool) {
+        self.restores_indexes.store(restores_indexes, Ordering::Relaxed);
     }
 
     /// Whether a node can write its log to its disk, as the node last reported. Returns true if the node has

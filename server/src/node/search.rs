@@ -302,6 +302,9 @@ impl Node {
             // down.
             is_starting.store(false, Relaxed);
         }
+        if let Some(cluster) = &self.cluster {
+            cluster.set_restores_indexes(self.is_restoring_indexes());
+        }
         is_due()
     }
 

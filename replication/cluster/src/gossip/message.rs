@@ -58,7 +58,7 @@ pub struct LogReport {
     pub disk_fails: bool,
 }
 
-/// What a node knows about its own network link, and about other causes of slow replication.
+/// What a node knows about its own network link, and about other passing causes of slow service.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LinkReport {
     /// The node's replies or full copies have recently saturated its machine's link, which delays all nodes
@@ -73,6 +73,9 @@ pub struct LinkReport {
     /// The node's process or disk has often paused lately. Unlike [`LogReport::stalls`], this does not
     /// outlast a fault of the link by minutes.
     pub has_pauses: bool,
+    /// The node is still building the search indexes that it lost by a start or a full copy. No master is
+    /// moved to it automatically meanwhile. Elections and sick masters ignore this.
+    pub restores_indexes: bool,
 }
 
 impl LogReport {

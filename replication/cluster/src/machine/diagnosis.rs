@@ -182,6 +182,7 @@ impl Cluster {
             detour_round_trip_ms: awaited.map(|replica| self.detour_round_trip_ms(replica)),
             is_unreliable: echoes.is_link_unreliable(now_ms),
             has_pauses: self.stalls.are_frequent(now_ms),
+            restores_indexes: self.positions.is_some_and(|at| at.link.restores_indexes),
         }
     }
 

@@ -111,8 +111,9 @@ impl Cluster {
 
     fn rebalance_masters(&mut self, now_ms: u64, out: &mut Outputs) {
         let mut rebalance = core::mem::take(&mut self.rebalance);
-        let stalls = |node| self.positions_of(now_ms, node).is_some_and(|at| at.stalls);
-        let is_healthy = |node| self.is_healthy(now_ms, node) && !stalls(node);
+        let is_poor_master =
+            |node| self.positions_of(now_ms, node).is_some_and(|at| at.stalls || at.link.restores_indexes);
+        let is_healthy = |node| self.is_healthy(now_ms, node) && !is_poor_master(node);
         let handovers = rebalance.step(&self.registry, is_healthy, now_ms, self.node_timeout_ms());
         self.rebalance = rebalance;
         for change in handovers {

@@ -365,6 +365,26 @@ fn a_master_whose_echoes_are_lost_blames_no_replica_steps_down_and_gets_no_shard
 }
 
 #[test]
+fn no_master_is_moved_back_to_a_node_before_it_has_its_search_indexes() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    w.nodes.get_mut(&node_id(1)).unwrap().restores_indexes = true;
+    let expected = w.registry(2).shards[&shard_id(1)].expected();
+    w.propose(2, Change::BeginHandover { shard: shard_id(1), expected, to: node_id(4) });
+    assert!(w.run_until(5000, |w| w.master_of(1, 2) == 4).is_some());
+    let own = &w.registry(2).shards[&shard_id(1)];
+    let (expected, from, to) = (own.expected(), own.in_sync.clone(), own.members().collect());
+    w.propose(2, Change::SetInSync { shard: shard_id(1), expected, from, to });
+    for n in 1..=6 {
+        let settings = Settings { rebalance_masters: true, ..w.nodes[&node_id(n)].settings };
+        w.command(n, Input::Settings(settings));
+    }
+    let is_moved = |w: &World| w.first(|event| matches!(event, Event::RebalanceHandover { .. })).is_some();
+    assert_eq!(w.run_until(10 * TIMEOUT_MS, is_moved), None);
+    w.nodes.get_mut(&node_id(1)).unwrap().restores_indexes = false;
+    assert!(w.run_until(10 * TIMEOUT_MS, is_moved).is_some());
+}
+
+#[test]
 fn a_master_lets_its_last_replica_leave_only_when_an_echo_gets_through() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     let is_alone_after_leave = |w: &mut World| {

@@ -68,6 +68,7 @@ struct LinkReportDef {
     detour_round_trip_ms: Option<u64>,
     is_unreliable: bool,
     has_pauses: bool,
+    restores_indexes: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -361,6 +362,7 @@ mod tests {
             detour_round_trip_ms: Some(21),
             is_unreliable: true,
             has_pauses: false,
+            restores_indexes: true,
         };
         Header { positions: header.positions.map(|at| LogReport { link, ..at }), ..header }
     }

@@ -252,6 +252,7 @@ impl Driver {
     async fn feed_positions(&mut self) {
         let mut positions = self.stream.member.positions(platform::now_ms());
         positions.can_write &= !self.status.hangs() || sabotage::is_on(Switch::HangsIgnored);
+        positions.link.restores_indexes = self.status.restores_indexes();
         self.feed(Input::Log(positions)).await;
     }
 

@@ -61,6 +61,8 @@ pub struct Node {
     pub cannot_connect_back: bool,
     /// It reports that its replies fill its link.
     pub fills_link: bool,
+    /// It reports that it is still building its search indexes.
+    pub restores_indexes: bool,
     /// Its connections carry one fetch of an echo, but not more.
     pub loses_long_echoes: bool,
     /// Its machine lets this many more fetches of its echoes through, and then none.
@@ -227,6 +229,7 @@ impl World {
             reconnects: 0,
             cannot_connect_back: false,
             fills_link: false,
+            restores_indexes: false,
             loses_long_echoes: false,
             fetches_left: u64::MAX,
             has_clock: false,

@@ -182,7 +182,11 @@ impl World {
             damaged: false,
             synced: false,
             stalls: false,
-            link: LinkReport { is_full: node.fills_link, ..LinkReport::default() },
+            link: LinkReport {
+                is_full: node.fills_link,
+                restores_indexes: node.restores_indexes,
+                ..LinkReport::default()
+            },
             disk_fails: false,
             trusted: node.positions.trusted,
             stream_down_ms,
