@@ -18,9 +18,11 @@ const STEPS_MAX: usize = 64;
 const ARGUMENTS_MAX: usize = 8192;
 /// A sort without MAX, LIMIT or a cursor keeps this many rows, as in the search module. So does FT.HYBRID.
 const DEFAULT_ROWS: usize = 10;
-/// How long an unread cursor is kept without MAXIDLE, as in the search module. MAXIDLE needs no upper limit,
-/// because the cursors of a client that keeps too many give way to those of other clients.
+/// How long an unread cursor is kept without MAXIDLE, as in the search module.
 const DEFAULT_IDLE_MS: usize = 300_000;
+/// A cursor that nobody reads must return its memory eventually. A higher MAXIDLE is lowered instead of
+/// refused, because Redis accepts it.
+const IDLE_MS_MAX: usize = 24 * 3_600_000;
 
 /// A step as the client gave it. It can be interpreted only after the query and its parameters are known, and
 /// the parameters may come later in the request.
@@ -205,7 +207,9 @@ impl<'a> Plan<'a> {
                 (b"WITHCOUNT" | b"WITHOUTCOUNT", _) => {}
                 (b"WITHCURSOR", _) => cursor = Some(WithCursor { count: 1000, idle_ms: DEFAULT_IDLE_MS }),
                 (b"COUNT", Some(WithCursor { count, .. })) => *count = options.count("COUNT")?.max(1),
-                (b"MAXIDLE", Some(WithCursor { idle_ms, .. })) => *idle_ms = options.count("MAXIDLE")?.max(1),
+                (b"MAXIDLE", Some(WithCursor { idle_ms, .. })) => {
+                    *idle_ms = options.count("MAXIDLE")?.clamp(1, IDLE_MS_MAX)
+                }
                 _ if given.read(word, &mut options)? => {}
                 _ => settings.read(word, &mut options, "FT.AGGREGATE")?,
             }
