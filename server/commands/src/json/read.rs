@@ -240,12 +240,12 @@ pub fn resp(context: &mut DataContext<'_, '_>) -> CommandResult {
     if path.is_legacy {
         values = vec![*values.first().ok_or_else(|| no_value(text, ""))?];
     }
-    budget_for(root).spend_on(&values).map_err(CommandError::err)?;
     if GROWTH * values.iter().map(|value| value.text_bytes()).sum::<usize>() > TEXT_BYTES_MAX {
         return Err(CommandError::err(format_args!(
             "the reply could take more than {TEXT_BYTES_MAX} bytes. Select fewer values"
         )));
     }
+    budget_for(root).spend_on(&values).map_err(CommandError::err)?;
     if !path.is_legacy {
         reply.array(values.len());
     }
