@@ -52,7 +52,9 @@ impl Cluster {
 
     /// Whether this node is empty, and a cluster has told it to wait before it takes a member's place.
     pub(super) fn waits_to_replace_member(&self, now_ms: u64) -> bool {
-        matches!(self.obstacle_of(now_ms, self.me), Some(Obstacle::NotFailed | Obstacle::NoMaster))
+        use Obstacle::{NameInUse, NoMajority, NoMaster, NotFailed, OnlyCopy};
+        let obstacle = self.obstacle_of(now_ms, self.me).filter(|_| self.seeks_cluster());
+        matches!(obstacle, Some(NotFailed | NoMaster | OnlyCopy | NoMajority | NameInUse))
     }
 
     /// Records that this process has been a member of a cluster. If it is not a member now, logs the reason.

@@ -75,6 +75,29 @@ fn an_empty_node_that_waits_for_its_place_forms_no_cluster_with_another_node() {
 }
 
 #[test]
+fn an_empty_node_forms_no_cluster_with_another_node_while_its_own_cluster_cannot_take_it() {
+    const ADDED: u8 = 8;
+    for (killed, old, obstacle) in [
+        (&[1, 4][..], 1, Obstacle::OnlyCopy),
+        (&[1, 3, 4, 5], 4, Obstacle::NoMajority),
+        (&[], 4, Obstacle::NameInUse),
+    ] {
+        let mut w = three_and_three(1);
+        w.add_lone(ADDED, "a");
+        killed.iter().for_each(|n| w.kill(*n));
+        w.run(HEALED_MS);
+        start_empty(&mut w, old);
+        assert_eq!(ask_for(&mut w, 3000), Some(obstacle));
+        w.command(ADDED, asked(AdminRequest::Meet(target(NEW))));
+        w.run(1000);
+        w.kill(old);
+        killed.iter().filter(|n| **n != old).for_each(|n| w.start(*n));
+        ask_for(&mut w, 2 * HEALED_MS);
+        assert!(members(&w).contains(&NEW), "{obstacle:?}: {:?}", members(&w));
+    }
+}
+
+#[test]
 fn the_old_member_is_removed_only_after_its_vote_has_moved() {
     for seed in 1..10 {
         let mut w = World::with(cluster(1, 2), seed);
