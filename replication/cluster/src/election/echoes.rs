@@ -146,6 +146,8 @@ pub struct Echoes {
     rate_tested_ms: u64,
     /// When the latest rate test ended, if it was not fast.
     slow_rate_test_ms: Option<u64>,
+    /// Since when the rate tests show a slow path: the latest one was late, or the latest two were not fast.
+    slow_path_ms: Option<u64>,
     /// How many ordinary echoes must still pass before the next rate test.
     echoes_before_rate_test: u32,
     /// The running echo is a rate test.
@@ -247,10 +249,10 @@ impl Echoes {
         self.echoes_before_rate_test == 0
     }
 
-    /// Whether a rate test after `since_ms` was slow, and ordinary echoes have passed afterwards. The path
-    /// then works at its lasting rate, and not merely in a burst.
+    /// Whether rate tests after `since_ms` have shown a slow path, and ordinary echoes have passed
+    /// afterwards. The path is then taken to work at its lasting rate, and not merely in a burst.
     pub fn have_passed_after_slow_rate_test(&self, since_ms: u64) -> bool {
-        self.slow_rate_test_ms.is_some_and(|slow_ms| slow_ms > since_ms) && self.is_pause_of_rate_tests_over()
+        self.slow_path_ms.is_some_and(|slow_ms| slow_ms > since_ms) && self.is_pause_of_rate_tests_over()
     }
 
     /// Whether the next echo may be long. A slow one is followed by a short echo, which shows whether this
@@ -272,6 +274,9 @@ impl Echoes {
         if self.is_rate_test {
             self.fast_rate_tests = if has_passed { self.fast_rate_tests + 1 } else { 0 };
             self.rate_tested_ms = now_ms;
+            // A busy moment of the voter is enough to keep a single test from being fast.
+            let slow_since_ms = if now_ms > passes_until_ms { Some(now_ms) } else { self.slow_rate_test_ms };
+            self.slow_path_ms = slow_since_ms.filter(|_| !has_passed);
             self.slow_rate_test_ms = (!has_passed).then_some(now_ms);
             if !has_passed || self.fast_rate_tests == FAST_RATE_TESTS_MIN {
                 self.echoes_before_rate_test = ECHOES_BETWEEN_RATE_TESTS;

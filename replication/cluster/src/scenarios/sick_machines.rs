@@ -163,6 +163,27 @@ fn a_thin_link_to_the_third_machine_does_not_hide_a_dead_path_after_a_bulk_load(
 }
 
 #[test]
+fn one_slow_transfer_to_the_third_machine_does_not_rule_out_a_traffic_limit() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    for log_end in [1, 32 << 20] {
+        w.nodes.get_mut(&node_id(1)).unwrap().delays.log_end = Lsn(log_end);
+        w.run(200);
+    }
+    let limited = w.nodes.get_mut(&node_id(1)).unwrap();
+    limited.fetches_left = (32 << 20) / FETCH_BYTES;
+    limited.loses_echoes_to_replica = true;
+    delay_replicas(&mut w, 60_000, 0);
+    // The third machine is busy for a moment, and fetches at 1.6 MB/s.
+    for fetch_ms in [5, 40] {
+        w.nodes.get_mut(&node_id(1)).unwrap().fetch_ms = fetch_ms;
+        w.run(700);
+    }
+    w.nodes.get_mut(&node_id(1)).unwrap().fetch_ms = 5;
+    w.run_until(20_000, |w| w.master_of(1, 2) != 1 || blame_of_replica_4(w) != Blame::Unproven);
+    assert_eq!((w.master_of(1, 2), blame_of_replica_4(&w)), (4, Blame::Unproven));
+}
+
+#[test]
 fn a_replica_that_still_receives_the_log_is_blamed_only_if_it_confirms_its_fault() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     w.nodes.get_mut(&node_id(1)).unwrap().loses_echoes_to_replica = true;
