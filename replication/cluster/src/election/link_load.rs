@@ -56,7 +56,10 @@ impl LinkLoad {
         if !are_replicas_slow {
             self.recent_bytes -= self.recent_bytes * elapsed_ms.min(USUAL_MS) / USUAL_MS;
         }
-        self.recent_bytes += report.sent_bytes_per_second * elapsed_ms.min(PRESENT_MS) / 1000;
+        // Later replies cannot have caused the stall. If they counted, the echoes would have to chase them.
+        if report.all_stalled_ms() <= PRESENT_MS {
+            self.recent_bytes += report.sent_bytes_per_second * elapsed_ms.min(PRESENT_MS) / 1000;
+        }
         // The first report after a start names the whole log, which is no traffic.
         if earlier_end != Lsn::default() {
             self.recent_bytes += report.log_end.0.saturating_sub(earlier_end.0);
@@ -83,7 +86,7 @@ impl LinkLoad {
     }
 
     /// About how much this node has logged and sent in the last minute in which writes were fast, and since
-    /// then.
+    /// then. Replies count only until the log has stalled for a moment.
     pub fn recent_bytes(&self) -> u64 {
         self.recent_bytes
     }

@@ -148,6 +148,23 @@ fn a_path_counts_as_dead_only_after_a_third_machine_has_fetched_more_than_the_re
 }
 
 #[test]
+fn replies_during_a_stall_do_not_put_off_the_verdict_on_a_dead_path() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    (0..10).for_each(|_| send_replies(&mut w, 700 << 10));
+    let master = w.nodes.get_mut(&node_id(1)).unwrap();
+    master.fetch_ms = 5;
+    master.loses_echoes_to_replica = true;
+    let is_blamed = |tenths: &u64| {
+        delay_replicas(&mut w, 100 * tenths, 0);
+        w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas[0].owed_bytes = 2000;
+        w.run(100);
+        blame_of_replica_4(&w) == Blame::Proven
+    };
+    let tenths = (1..600).find(is_blamed);
+    assert!(tenths.is_some_and(|tenths| tenths < 130), "{tenths:?}");
+}
+
+#[test]
 fn a_thin_link_to_the_third_machine_does_not_hide_a_dead_path_after_a_bulk_load() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     for log_end in [1, 16 << 20] {
