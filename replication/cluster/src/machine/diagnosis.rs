@@ -410,11 +410,18 @@ impl Cluster {
         let round_trip = |replica| self.table.get(replica).map(|peer| peer.round_trip).unwrap_or_default();
         // If the master pauses too, or its echoes fail too, then the cause may be common to both, such as a
         // faulty third machine. The replica is no worse than the master, and is needed as a copy.
-        let runs_well = 2 * self.stalls.total_ms(now_ms) < FREQUENT_MS
-            && self.diagnosis.echoes.recent_failures(now_ms) == 0;
+        let echoes = &self.diagnosis.echoes;
+        let runs_well = 2 * self.stalls.total_ms(now_ms) < FREQUENT_MS && !echoes.is_link_unreliable(now_ms);
+        // A master that is alone sends few echoes, so one failure may explain the replica's failed tests. It
+        // does not explain the replica's pauses.
+        let has_own_fault = |replica| {
+            self.positions_if_healthy(now_ms, replica).is_some_and(|it| {
+                it.link.has_pauses || it.link.is_unreliable && echoes.recent_failures(now_ms) == 0
+            })
+        };
         let verdict = |replica| Verdict {
             blame: self.blame(now_ms, shard, shard_config, replica),
-            confirms_fault: runs_well && self.confirms_fault(now_ms, replica),
+            confirms_fault: runs_well && has_own_fault(replica),
             usual_round_trip_ms: round_trip(replica).ms(),
             latest_round_trip_ms: round_trip(replica).latest_ms(),
         };

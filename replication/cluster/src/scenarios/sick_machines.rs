@@ -643,6 +643,21 @@ fn the_pauses_of_a_replica_do_not_prolong_its_probation_if_the_master_pauses_too
 }
 
 #[test]
+fn one_late_echo_of_the_master_does_not_excuse_the_pauses_of_a_replica_on_probation() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    let own = &w.registry(1).shards[&shard_id(1)];
+    let (expected, from, to) = (own.expected(), own.in_sync.clone(), [node_id(1)].into());
+    w.propose(1, Change::SetInSync { shard: shard_id(1), expected, from, to });
+    stall_disks(&mut w, &[4]);
+    // A master that is alone sends one echo in five seconds.
+    for fetch_ms in [400, 0] {
+        w.nodes.get_mut(&node_id(1)).unwrap().fetch_ms = fetch_ms;
+        w.run(5000);
+    }
+    assert!(w.nodes[&node_id(1)].verdicts[&node_id(4)].confirms_fault);
+}
+
+#[test]
 fn a_master_hands_over_whose_disk_stands_still_for_a_third_of_the_time() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     for (disk_pause_ms, for_ms) in [(200, 2000), (0, 4000)].repeat(5) {
