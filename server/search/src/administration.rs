@@ -181,15 +181,18 @@ pub fn dropindex(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Returns the keys in an index. Also locks out all other commands until this command ends.
+/// Returns the keys in an index, sorted. Also locks out all other commands until this command ends.
 fn keys_of(context: &mut SearchContext<'_, '_, '_>, name: &str) -> CommandResult<Vec<Arc<[u8]>>> {
     let schema = context.schema(name.as_bytes())?.ok_or_else(unknown_index)?;
     context.check_access(&schema, true)?;
     context.call.data.exclude_others();
     let all = Query::everything();
-    context.at_one_moment(&schema, &all, usize::MAX, |moment, _| {
-        Ok(moment.matches().1.map(|document| document.key.clone()).collect())
-    })
+    let mut keys = context.at_one_moment(&schema, &all, usize::MAX, |moment, _| {
+        Ok(Vec::from_iter(moment.matches().1.map(|document| document.key.clone())))
+    })?;
+    // The order within an index depends on when it was built, and would show in the events of the deletions.
+    keys.sort_unstable();
+    Ok(keys)
 }
 
 /// FT.ALIASADD alias index
