@@ -17,9 +17,9 @@
 //!
 //! Echoes count as evidence only against a shard's only replica. If several replicas are late at once, the
 //! master is the likely cause, regardless of its echoes. A master drops its last replica only after an echo
-//! has succeeded, unless `last-replica-wait` is 0 or no healthy voter is available for an echo. This holds
-//! for every kind of blame, and also when the replica shuts down cleanly. `retreat.rs` describes what a
-//! master does when the fault is its own.
+//! has succeeded, unless `last-replica-wait` is 0 or all voters that could answer an echo are marked FAIL.
+//! This holds for every kind of blame, and also when the replica shuts down cleanly. `retreat.rs` describes
+//! what a master does when the fault is its own.
 //!
 //! An echo to the replica competes with the log, and an echo to a third machine does not. If the master's
 //! machine limits the traffic to each destination, only the echo to the replica fails. So a failed echo
@@ -122,9 +122,18 @@ impl Cluster {
     /// The healthy voters for an echo. In a long stall, suspected voters are better than none, because a
     /// fault of this node's own link makes it suspect all of them.
     fn echo_partners(&self) -> Vec<NodeId> {
-        let mut voters = self.healthy_echo_voters();
         let is_stall_long = self.diagnosis.delays.all_stalled_ms() > DEAD_PATH_MS;
-        if voters.is_empty() && is_stall_long && self.only_replica().is_some() {
+        if is_stall_long && self.only_replica().is_some() {
+            self.best_echo_voters()
+        } else {
+            self.healthy_echo_voters()
+        }
+    }
+
+    /// The healthy voters for an echo. If there are none, the voters that are suspected but not marked FAIL.
+    fn best_echo_voters(&self) -> Vec<NodeId> {
+        let mut voters = self.healthy_echo_voters();
+        if voters.is_empty() {
             voters = self.echo_voters();
             voters.retain(|voter| self.table.health(*voter) != Health::Failed);
         }
@@ -283,7 +292,7 @@ impl Cluster {
     /// dropped replica could never catch up again.
     pub(super) fn is_link_fit_to_go_alone(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
         let is_waived = !self.settings.needs_evidence || self.settings.last_replica_wait_ms == 0;
-        let mut partners = self.healthy_echo_voters();
+        let mut partners = self.best_echo_voters();
         if is_waived || partners.is_empty() || self.diagnosis.echoes.has_one_got_through(now_ms) {
             return true;
         }

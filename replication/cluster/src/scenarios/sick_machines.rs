@@ -422,24 +422,37 @@ fn no_master_is_moved_back_to_a_node_before_it_has_its_search_indexes() {
     assert!(w.run_until(10 * TIMEOUT_MS, is_moved).is_some());
 }
 
+/// Lets replica 4 ask to leave the in-sync set for one second.
+fn is_alone_after_leave(w: &mut World) -> bool {
+    for _ in 0..10 {
+        let own = &w.registry(1).shards[&shard_id(1)];
+        let plan = InSyncChange {
+            write_ack: None,
+            from: own.in_sync.clone(),
+            to: [node_id(1)].into(),
+            generation: own.generation,
+            why_dropped: [(node_id(4), OutOfSyncReason::Left)].into(),
+        };
+        w.command(1, Input::InSyncPlan(plan));
+        w.run(100);
+    }
+    w.registry(2).shards[&shard_id(1)].in_sync.len() == 1
+}
+
+#[test]
+fn a_master_that_suspects_the_third_machine_still_tests_its_link_before_its_last_replica_leaves() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    break_link_of_master(&mut w);
+    w.partition(&[1, 6], &[3, 5], true);
+    w.run(2 * TIMEOUT_MS);
+    assert!(!is_alone_after_leave(&mut w));
+    w.nodes.get_mut(&node_id(1)).unwrap().loses_large_packets = false;
+    assert!((0..5).any(|_| is_alone_after_leave(&mut w)), "the replica itself answers an echo");
+}
+
 #[test]
 fn a_master_lets_its_last_replica_leave_only_when_an_echo_gets_through() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
-    let is_alone_after_leave = |w: &mut World| {
-        for _ in 0..10 {
-            let own = &w.registry(1).shards[&shard_id(1)];
-            let plan = InSyncChange {
-                write_ack: None,
-                from: own.in_sync.clone(),
-                to: [node_id(1)].into(),
-                generation: own.generation,
-                why_dropped: [(node_id(4), OutOfSyncReason::Left)].into(),
-            };
-            w.command(1, Input::InSyncPlan(plan));
-            w.run(100);
-        }
-        w.registry(2).shards[&shard_id(1)].in_sync.len() == 1
-    };
     break_link_of_master(&mut w);
     assert!(!is_alone_after_leave(&mut w));
     // Now the third machine is the sick one. The replica's echo shows that.
