@@ -7,7 +7,7 @@
 //! side only if those echoes fail. An echo uses a new connection, so if both kinds pass, the log's connection
 //! is faulty, and the cause may be at either end. For example, a firewall may throttle old connections.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 
 use holdfast_ids::NodeId;
 
@@ -138,8 +138,10 @@ pub struct Echoes {
     refused_ms: Option<core::ops::RangeInclusive<u64>>,
     sent: usize,
     passes_in_a_row: u32,
-    /// The bytes that the latest series of passed echoes has carried.
-    series_bytes: u64,
+    /// The node that answers the latest echo.
+    partner: Option<NodeId>,
+    /// The bytes that the latest series of passed echoes has carried to each node.
+    series_bytes: BTreeMap<NodeId, u64>,
     /// How many of the latest rate tests were fast, without a slower one or a failure in between.
     fast_rate_tests: u32,
     /// When the latest rate test ended.
@@ -203,6 +205,7 @@ impl Echoes {
         let trip_ms = usual_round_trip_ms(to);
         let pass_ms = PASS_MS + ROUND_TRIPS * trip_ms + u64::from(fetches - 1) * (FETCH_MS + trip_ms);
         self.sent += 1;
+        self.partner = Some(to);
         self.began_ms = now_ms;
         self.fetches = fetches;
         self.is_rate_test = false;
@@ -302,7 +305,11 @@ impl Echoes {
         self.ended_ms = now_ms;
         self.losses_in_a_row = if outcome == EchoOutcome::Lost { self.losses_in_a_row + 1 } else { 0 };
         if has_passed {
-            self.series_bytes = self.passed_bytes() + u64::from(self.fetches) * FETCH_BYTES;
+            if self.passes_in_a_row == 0 {
+                self.series_bytes.clear();
+            }
+            let partner = self.partner.expect("an echo has begun");
+            *self.series_bytes.entry(partner).or_default() += u64::from(self.fetches) * FETCH_BYTES;
             self.passes_in_a_row += 1;
             self.passed_ms = Some(now_ms);
             self.has_last_failed = false;
@@ -389,9 +396,11 @@ impl Echoes {
             && now_ms <= self.rate_tested_ms + RATE_VALID_MS
     }
 
-    /// How many bytes the echoes have carried since the last failure or break.
-    pub fn passed_bytes(&self) -> u64 {
-        if self.passes_in_a_row == 0 { 0 } else { self.series_bytes }
+    /// The node that has fetched the most since the last failure or break, and how many bytes that were. The
+    /// bytes of several nodes do not add up, because a traffic limit may allow a burst to each of them.
+    pub fn most_fetched(&self) -> Option<(NodeId, u64)> {
+        let series = self.series_bytes.iter().filter(|_| self.passes_in_a_row > 0);
+        series.map(|(node, bytes)| (*node, *bytes)).max_by_key(|(_, bytes)| *bytes)
     }
 
     /// The number of fetches of the last echo, if that echo has passed and no other one is running.

@@ -254,7 +254,8 @@ impl Cluster {
         if echoes.have_passed_after_slow_rate_test(now_ms.saturating_sub(delays.all_stalled_ms())) {
             return 0;
         }
-        (2 * link_load.recent_bytes()).min(BURST_BYTES_MAX).saturating_sub(echoes.passed_bytes())
+        let fetched_bytes = echoes.most_fetched().map_or(0, |(_, bytes)| bytes);
+        (2 * link_load.recent_bytes()).min(BURST_BYTES_MAX).saturating_sub(fetched_bytes)
     }
 
     /// The fetches of the next echo, if that echo is to rule out a burst. It counts as a rate test, because
@@ -328,7 +329,11 @@ impl Cluster {
             && self.only_replica().is_some()
             && echoes.have_passed_unlike(replica_echoes, now_ms, 1)
             && echoes.may_test_rate(replica_echoes, now_ms);
-        let test_fetches = self.burst_test_fetches(now_ms).or(is_rate_test.then_some(RATE_TEST_FETCHES));
+        let burst_fetches = self.burst_test_fetches(now_ms);
+        // One voter must fetch the whole burst, so continue with the one that has come furthest.
+        let furthest = echoes.most_fetched().map(|(voter, _)| voter).filter(|it| partners.contains(it));
+        let partners = if burst_fetches.and(furthest).is_some() { furthest.as_slice() } else { partners };
+        let test_fetches = burst_fetches.or(is_rate_test.then_some(RATE_TEST_FETCHES));
         let fetches = test_fetches.unwrap_or_else(|| self.fetches_of_next_echo(now_ms));
         let limit_ms = self.round_trip_limit_ms(now_ms);
         let purpose = if limit_ms.is_some() { EchoPurpose::OwnInboundLink } else { EchoPurpose::OwnLink };

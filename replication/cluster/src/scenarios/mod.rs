@@ -56,6 +56,7 @@ mod one_master;
 mod gray_failures;
 /// A master finds out whose fault its slow writes are, and a sick one gives up its shard.
 mod sick_machines;
+mod traffic_limits;
 /// When a node is suspected, when it counts as failed, and how that ends.
 mod suspicions;
 /// Planned and forced failovers.

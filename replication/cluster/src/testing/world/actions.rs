@@ -91,7 +91,9 @@ impl World {
             }
             Work::Echo(echo) => {
                 let is_to_replica = matches!(echo.purpose, EchoPurpose::Replica | EchoPurpose::Reconnect);
-                let fetches_left = &mut self.nodes.get_mut(&id).unwrap().fetches_left;
+                let sender = self.nodes.get_mut(&id).unwrap();
+                let fetches_left =
+                    sender.fetches_left_to.get_mut(&echo.to).unwrap_or(&mut sender.fetches_left);
                 *fetches_left =
                     fetches_left.saturating_sub(if is_to_replica { 0 } else { echo.fetches.into() });
                 let passes = *fetches_left > 0

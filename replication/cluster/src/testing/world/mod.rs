@@ -67,6 +67,8 @@ pub struct Node {
     pub loses_long_echoes: bool,
     /// Its machine lets this many more fetches of its echoes through, and then none.
     pub fetches_left: u64,
+    /// Replaces `fetches_left` for the destinations that have a limit of their own.
+    pub fetches_left_to: BTreeMap<NodeId, u64>,
     /// Its pongs carry the time, which lets the other nodes measure round trips.
     pub has_clock: bool,
     /// Each fetch of its own echoes takes this long.
@@ -232,6 +234,7 @@ impl World {
             restores_indexes: false,
             loses_long_echoes: false,
             fetches_left: u64::MAX,
+            fetches_left_to: BTreeMap::new(),
             has_clock: false,
             fetch_ms: 0,
             message_delay_ms: 0,
