@@ -111,6 +111,7 @@ fn next_step(
 ///
 /// # Errors
 /// When the log cannot be written.
+#[expect(clippy::result_large_err, reason = "the error type is openraft's")]
 pub async fn undo_own_removal(store: &mut LogStore, me: u64) -> Result<(), StorageError<u64>> {
     let in_snapshot = store.snapshot().and_then(|snapshot| snapshot.meta.last_log_id);
     let committed = store.read_committed().await?.max(in_snapshot);

@@ -6,13 +6,13 @@ use holdfast_storage::number::format_f64;
 use smallvec::SmallVec;
 
 /// Formats a number as a command argument: the shortest text that parses back to the same number.
-pub fn argument(number: f64) -> SmallVec<[u8; 32]> {
+pub fn argument(number: f64) -> SmallVec<u8, 32> {
     // In a command argument, unlike in a reply, zero is written without a sign, and a negative NaN is written
     // with one.
     if number.is_nan() && number.is_sign_negative() {
-        return SmallVec::from_slice(b"-nan");
+        return SmallVec::from(b"-nan");
     }
-    SmallVec::from_slice(&format_f64(if number == 0.0 { 0.0 } else { number }))
+    SmallVec::from(&format_f64(if number == 0.0 { 0.0 } else { number })[..])
 }
 
 /// Appends a finite `number` with at most `digits` significant digits, from 1 to 15, as C's `%.{digits}g`.
@@ -47,7 +47,7 @@ pub fn write_general(number: f64, digits: usize, out: &mut Vec<u8>) {
 }
 
 /// The digits of a number in Rust's scientific notation, without trailing zeros, and its exponent.
-fn significant_digits(scientific: std::fmt::Arguments<'_>) -> (SmallVec<[u8; 32]>, i32) {
+fn significant_digits(scientific: std::fmt::Arguments<'_>) -> (SmallVec<u8, 32>, i32) {
     let mut buffer = [0; 32];
     let mut rest = &mut buffer[..];
     rest.write_fmt(scientific).expect("17 digits and an exponent fit");

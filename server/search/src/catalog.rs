@@ -40,11 +40,11 @@ impl Catalog {
 
     /// The ranks of the indexes that cover a key, in ascending order. Other indexes add almost nothing to the
     /// time that this takes.
-    pub fn covering(&self, key: &[u8]) -> SmallVec<[usize; 4]> {
+    pub fn covering(&self, key: &[u8]) -> SmallVec<usize, 4> {
         let mut ranks = SmallVec::new();
         let mut next = longest_prefix(&self.prefixes, key);
         while let Some(position) = next {
-            ranks.extend_from_slice(&self.prefixes[position].ranks);
+            ranks.extend(&self.prefixes[position].ranks);
             next = self.prefixes[position].parent;
         }
         ranks.sort_unstable();

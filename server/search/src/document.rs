@@ -23,7 +23,7 @@ const LONG_BYTES: usize = 128;
 
 /// A tag or a word. Most terms are short enough to be stored inline, so comparing them causes no additional
 /// cache miss.
-pub(crate) type Term = SmallVec<[u8; 16]>;
+pub(crate) type Term = SmallVec<u8, 16>;
 
 /// A list that is cheap to clone. A single item, which is the usual case, needs no allocation.
 #[derive(Clone, PartialEq)]
@@ -45,7 +45,7 @@ impl<T> Deref for List<T> {
 
 impl<T> FromIterator<T> for List<T> {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
-        match SmallVec::<[T; 1]>::from_iter(items).into_inner() {
+        match SmallVec::<T, 1>::from_iter(items).into_inner() {
             Ok([item]) => Self::One(item),
             Err(items) => Self::Other(items.into_vec().into()),
         }
@@ -196,7 +196,7 @@ impl Document {
         };
         // The long fields are read last. A key with an invalid value has no document whose values could be
         // reused, so each of its updates would otherwise split its texts into words in vain.
-        let mut long_fields = SmallVec::<[usize; 8]>::new();
+        let mut long_fields = SmallVec::<usize, 8>::new();
         for (number, source) in sources.iter().enumerate() {
             if source.bytes() < LONG_BYTES {
                 store(number, reader.of_source(number, source))?;
@@ -344,7 +344,7 @@ impl Reader<'_> {
             });
             return vectors.collect::<Result<_, Flaw>>().map(Value::of_vectors);
         }
-        let mut values = SmallVec::<[JsonRef<'_>; 2]>::new();
+        let mut values = SmallVec::<JsonRef<'_>, 2>::new();
         for value in found {
             match value.kind() {
                 JsonKind::Array => values.extend(value.items().map(|(_, element)| element)),
@@ -359,11 +359,8 @@ impl Reader<'_> {
             Some(truth) if matches!(kind, Kind::Tag { .. }) => Ok(truth.to_string().into()),
             _ => value.as_str().ok_or("a value is not a string"),
         });
-        let strings: SmallVec<[Cow<'_, str>; 2]> = strings.collect::<Result<_, _>>()?;
-        self.of_strings(
-            number,
-            &SmallVec::<[_; 2]>::from_iter(strings.iter().map(|string| string.as_bytes())),
-        )
+        let strings: SmallVec<Cow<'_, str>, 2> = strings.collect::<Result<_, _>>()?;
+        self.of_strings(number, &SmallVec::<_, 2>::from_iter(strings.iter().map(|string| string.as_bytes())))
     }
 
     fn of_strings(&mut self, number: usize, strings: &[&[u8]]) -> Result<Value, Flaw> {
@@ -381,7 +378,7 @@ impl Reader<'_> {
                 // tags.
                 let mut seen = foldhash::HashSet::default();
                 let tags = tags.enumerate().filter(|(count, tag)| *count < 64 || seen.insert(*tag));
-                Value::Tags(tags.map(|(_, tag)| Term::from_slice(&normal_tag(field, tag))).collect())
+                Value::Tags(tags.map(|(_, tag)| Term::from(&*normal_tag(field, tag))).collect())
             }
             Kind::Text { .. } => {
                 let mut text = Analysed::default();

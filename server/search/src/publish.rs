@@ -48,7 +48,7 @@ impl Phase {
 /// Which keys may have changed.
 enum Scope<'c> {
     /// Only these keys. Each is listed once, in the order of their first changes.
-    Keys(SmallVec<[ChangedKey<'c>; 2]>),
+    Keys(SmallVec<ChangedKey<'c>, 2>),
     /// Any key, for example after SWAPDB or a full copy.
     Everything,
 }
@@ -65,7 +65,7 @@ impl<'c> Scope<'c> {
         if changes.iter().any(|change| change.is_replaced) {
             return Self::Everything;
         }
-        let mut keys = SmallVec::<[_; 2]>::from_iter(changes.iter().flat_map(|change| {
+        let mut keys = SmallVec::<_, 2>::from_iter(changes.iter().flat_map(|change| {
             let keyspace = change.slot.keyspace(DatabaseId::ZERO);
             change.keys.iter().map(move |(order, key)| ChangedKey { order: *order, key, keyspace })
         }));

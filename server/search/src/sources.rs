@@ -53,7 +53,7 @@ pub(crate) enum Source<'v> {
 }
 
 /// One [`Source`] for each field of an index.
-pub(crate) type Sources<'v> = SmallVec<[Source<'v>; 8]>;
+pub(crate) type Sources<'v> = SmallVec<Source<'v>, 8>;
 
 impl Source<'_> {
     pub fn bytes(&self) -> usize {

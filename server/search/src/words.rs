@@ -124,8 +124,8 @@ impl Analysed {
 
     /// The positions at which `text` occurs after `mark`, as a whole word or stem.
     fn marked(&self, mark: char, text: &str) -> impl Iterator<Item = usize> {
-        let mut needle = smallvec::SmallVec::<[u8; 32]>::from_slice(&[mark as u8]);
-        needle.extend_from_slice(text.as_bytes());
+        let mut needle = smallvec::SmallVec::<u8, 32>::from(&[mark as u8]);
+        needle.extend(text.as_bytes());
         let bytes = self.0.as_bytes();
         let mut end = 0;
         std::iter::from_fn(move || {

@@ -75,7 +75,7 @@ impl QueueEntry {
         Ok(())
     }
 
-    fn args(&self) -> SmallVec<[&[u8]; 8]> {
+    fn args(&self) -> SmallVec<&[u8], 8> {
         self.arguments.iter().map(|word| &**word).collect()
     }
 

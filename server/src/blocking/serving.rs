@@ -15,7 +15,7 @@ use crate::node::Node;
 pub struct Served(Option<Box<ServedClients>>);
 
 struct ServedClients {
-    clients: SmallVec<[QueuedClientRef; 1]>,
+    clients: SmallVec<QueuedClientRef, 1>,
     /// The log's reply period and the wall-clock time at which the clients were served.
     reply_period: u64,
     now_ms: u64,
@@ -147,7 +147,7 @@ fn slots_of_first(
     changed: &DatabaseKey,
     now_ms: u64,
     scratch: &mut Scratch,
-) -> Option<SmallVec<[SlotId; 2]>> {
+) -> Option<SmallVec<SlotId, 2>> {
     let key = &*changed.key;
     let own = SlotId::from_key(&changed.key);
     let mut data = node.store.lock(&[own], now_ms, scratch);
@@ -155,7 +155,7 @@ fn slots_of_first(
     let value = Some(data.keyspace(key).peek(key, now_ms)?);
     let mut in_line = (0..).map_while(|place| data.queued_client(key, place));
     let (_, first) = in_line.find(|(_, client)| client.can_take(value))?;
-    let mut slots: SmallVec<[SlotId; 2]> = [own].into_iter().chain(first.destination()).collect();
+    let mut slots: SmallVec<SlotId, 2> = [own].into_iter().chain(first.destination()).collect();
     slots.sort_unstable();
     slots.dedup();
     Some(slots)

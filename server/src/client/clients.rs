@@ -342,7 +342,7 @@ impl ClientInfo {
     pub fn recall(&self, is_over: impl Fn(Epoch) -> bool) {
         let recalled =
             |state: u64| SessionEpoch::epoch_of(state).filter(|epoch| is_over(*epoch)).map(|_| state | 1);
-        if self.service.session_epoch.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, recalled).is_ok() {
+        if self.service.session_epoch.0.try_update(Ordering::SeqCst, Ordering::SeqCst, recalled).is_ok() {
             self.wake.send();
         }
     }
@@ -615,7 +615,7 @@ impl Clients {
         // Several tasks may recount the same client at the same time. The total stays correct, because each
         // task subtracts exactly the old count that it has replaced.
         let counted =
-            client.memory.counted_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| {
+            client.memory.counted_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, |before| {
                 (before != DISCONNECTED).then_some(bytes)
             });
         let Ok(before) = counted else { return self.memory_bytes.load(Ordering::Relaxed) };

@@ -17,7 +17,7 @@ pub struct Messages {
     /// All messages.
     pub bytes: Vec<u8>,
     /// Where each message begins. The RESP2 encoding differs only in that first byte.
-    pub starts: SmallVec<[usize; 1]>,
+    pub starts: SmallVec<usize, 1>,
     /// The log position that must be committed before these messages are sent.
     pub point: Option<ReplyPoint>,
 }
@@ -43,7 +43,7 @@ impl Messages {
 impl From<Vec<u8>> for Messages {
     /// A single message.
     fn from(bytes: Vec<u8>) -> Self {
-        Self { bytes, starts: SmallVec::from_buf([0]), point: None }
+        Self { bytes, starts: SmallVec::from([0]), point: None }
     }
 }
 

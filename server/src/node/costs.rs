@@ -35,7 +35,7 @@ impl Node {
             return;
         }
         let spec = id.spec_for(cost.args);
-        let keys: SmallVec<[&[u8]; 8]> =
+        let keys: SmallVec<&[u8], 8> =
             key_indexes_with_spec(spec, cost.args).map(|index| cost.args[index]).collect();
         let Some(first) = keys.first() else { return };
         if self.diagnostics.slot_costs.is_on() {

@@ -69,7 +69,7 @@ impl Turns {
         fence(SeqCst);
         let mark = |state: &Arc<TurnState>| {
             let before =
-                state.0.fetch_update(SeqCst, SeqCst, |flags| (flags & RUNS != 0).then_some(flags | OUTDATED));
+                state.0.try_update(SeqCst, SeqCst, |flags| (flags & RUNS != 0).then_some(flags | OUTDATED));
             Some((state.clone(), before.ok()? | OUTDATED))
         };
         self.0.lock().iter().filter_map(mark).collect()

@@ -180,11 +180,11 @@ fn take(
     members: &[&[u8]],
 ) -> CommandResult {
     let set = data.sorted_set(key)?;
-    let is_there = |pair: &[&[u8]]| {
+    let is_there = |pair: &[&[u8]; 2]| {
         let score = split_score(pair[1]).map(|(score, _)| score);
         score.is_some() && set.is_some_and(|set| set.score(pair[0]) == score)
     };
-    let pairs = members.chunks_exact(2);
+    let pairs = members.as_chunks::<2>().0.iter();
     let taken: Vec<bool> = pairs.clone().map(is_there).collect();
     let members: SmallList<_> =
         pairs.zip(&taken).filter(|(_, taken)| **taken).map(|(pair, _)| pair[0].into()).collect();

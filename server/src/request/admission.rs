@@ -180,7 +180,7 @@ fn may_write(node: &Node, session: &Session, call: &Call<'_>) -> bool {
 fn runs_any(session: &Session, call: &Call<'_>, is_such: impl Fn(&Call<'_>) -> bool) -> bool {
     match (&session.transaction, call.id) {
         (Some(transaction), CommandId::Exec) => transaction.queue.iter().any(|command| {
-            let args: SmallVec<[&[u8]; 8]> = command.arguments.iter().map(|word| &**word).collect();
+            let args: SmallVec<&[u8], 8> = command.arguments.iter().map(|word| &**word).collect();
             is_such(&Call::new(command.id, command.id.spec_for(&args), &args))
         }),
         _ => is_such(call),

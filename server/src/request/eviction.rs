@@ -183,7 +183,7 @@ fn choose(
     };
     let databases = (0..DATABASE_COUNT_MAX as u8).map(DatabaseId);
     let totals = databases.map(|database| (database, counts_of(database).total()));
-    let totals: SmallVec<[(DatabaseId, u64); 4]> = totals.filter(|(_, total)| *total > 0).collect();
+    let totals: SmallVec<(DatabaseId, u64), 4> = totals.filter(|(_, total)| *total > 0).collect();
     let all: u64 = totals.iter().map(|(_, total)| total).sum();
     let draw = |_| {
         let mut rank = rng.u64(..all.max(1));

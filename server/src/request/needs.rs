@@ -136,8 +136,8 @@ impl Needs {
         scratch: &mut RunScratch,
     ) -> Result<Self, Stop> {
         let RunScratch { slots, rng, ids, config, routes, .. } = scratch;
-        let (config, mut all) = (config.load(), SmallVec::<[SlotId; 4]>::new());
-        let mut channel_slots = SmallVec::<[SlotId; 4]>::new();
+        let (config, mut all) = (config.load(), SmallVec::<SlotId, 4>::new());
+        let mut channel_slots = SmallVec::<SlotId, 4>::new();
         let mut needs = Self::for_watch(Routed::ANYWHERE);
         for call in calls {
             needs.routed.check_unmoved(routes)?;

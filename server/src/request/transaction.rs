@@ -190,11 +190,11 @@ fn exec_queue(
     output: &mut Output,
     scratch: &mut RunScratch,
 ) -> Result<Outcome, Stop> {
-    let args: Vec<SmallVec<[&[u8]; 8]>> =
+    let args: Vec<SmallVec<&[u8], 8>> =
         queue.iter().map(|command| command.arguments.iter().map(|word| &**word).collect()).collect();
     let to_call =
         |(command, args): (&QueuedCommand, _)| Call::new(command.id, command.id.spec_for(args), args);
-    let queued: SmallVec<[Call<'_>; 8]> =
+    let queued: SmallVec<Call<'_>, 8> =
         queue.iter().zip(args.iter().map(|args| &args[..])).map(to_call).collect();
     let is_allowed = |call: &Call<'_>| session.login.user.check(&call.subject(session.database())).is_ok();
     if cluster::exec::is_cluster_only(node, queue)

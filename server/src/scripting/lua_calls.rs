@@ -259,8 +259,8 @@ fn call_with_args(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> 
         Number(Range<usize>),
     }
     let mut bytes = 0;
-    let mut numbers = SmallVec::<[u8; 32]>::new();
-    let mut args = SmallVec::<[Word<'_>; 8]>::new();
+    let mut numbers = SmallVec::<u8, 32>::new();
+    let mut args = SmallVec::<Word<'_>, 8>::new();
     // SAFETY: none of the functions called on the state raises an error. The arguments stay on the stack
     // until this function's caller returns to Lua.
     unsafe {
@@ -269,7 +269,7 @@ fn call_with_args(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> 
                 ffi::LUA_TSTRING => Word::Text(string_at(state, index)),
                 ffi::LUA_TNUMBER => {
                     let start = numbers.len();
-                    numbers.extend_from_slice(&numbers::argument(ffi::lua_tonumber(state, index)));
+                    numbers.extend(&numbers::argument(ffi::lua_tonumber(state, index)));
                     Word::Number(start..numbers.len())
                 }
                 _ => return calls.refuse("ERR Lua redis lib command arguments must be strings or integers"),
@@ -284,7 +284,7 @@ fn call_with_args(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> 
             }
         }
     }
-    let texts: SmallVec<[&[u8]; 8]> = args
+    let texts: SmallVec<&[u8], 8> = args
         .iter()
         .map(|word| match word {
             Word::Text(text) => *text,

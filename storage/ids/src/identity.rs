@@ -68,7 +68,7 @@ fn parse_hex(text: &[u8]) -> Result<[u8; 20], ParseIdError> {
         return Err(ParseIdError);
     }
     let mut bytes = [0; 20];
-    for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
+    for (byte, pair) in bytes.iter_mut().zip(text.as_chunks::<2>().0) {
         *byte = digit(pair[0])? << 4 | digit(pair[1])?;
     }
     Ok(bytes)

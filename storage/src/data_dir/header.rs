@@ -267,7 +267,7 @@ pub(super) fn encode_header(identity: &Identity) -> [u8; HEADER_SIZE] {
     let state =
         if identity.incomplete { INCOMPLETE_DATA } else { u32::from(identity.outdated) * OUTDATED_DATA };
     bytes[INCOMPLETE].copy_from_slice(&state.to_le_bytes());
-    for (start, bytes) in identity.earlier.0.iter().zip(bytes[EARLIER].chunks_exact_mut(8)) {
+    for (start, bytes) in identity.earlier.0.iter().zip(bytes[EARLIER].as_chunks_mut::<8>().0) {
         bytes.copy_from_slice(&start.0.to_le_bytes());
     }
     let crc = crc32fast::hash(&bytes[..CRC.start]);

@@ -55,7 +55,7 @@ impl Log {
     /// restart could not find these writes.
     pub fn note_deleted(&self, missing: &std::path::Path) {
         let next = |health| matches!(health, GOOD | NO_SPACE).then_some(DELETED);
-        if self.health.fetch_update(Ordering::AcqRel, Ordering::Acquire, next).is_ok() {
+        if self.health.try_update(Ordering::AcqRel, Ordering::Acquire, next).is_ok() {
             tracing::error!(cause = %Cause::FilesDeleted, missing = %missing.display(), "this node's files were deleted. DO NOT stop it before another node or a backup has its data");
         }
     }

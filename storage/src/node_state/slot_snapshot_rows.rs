@@ -74,7 +74,7 @@ impl SlotSnapshotRow {
             [self.file, self.offset, self.length, self.epoch.0, self.sequence.0, self.lsn.0, self.keys];
         let mut bytes = [0; ROW_SIZE];
         bytes[..2].copy_from_slice(&of.number().to_le_bytes());
-        for (place, field) in bytes[2..].chunks_exact_mut(8).zip(fields) {
+        for (place, field) in bytes[2..].as_chunks_mut::<8>().0.iter_mut().zip(fields) {
             place.copy_from_slice(&field.to_le_bytes());
         }
         bytes
@@ -124,7 +124,7 @@ impl SlotSnapshotRows {
         let mut bytes = [0; STAMP_SIZE];
         bytes[0] = NODE_STATE_FORMAT_VERSION;
         let fields = [self.newest_file, self.generation, self.rows.len() as u64];
-        for (place, field) in bytes[1..].chunks_exact_mut(8).zip(fields) {
+        for (place, field) in bytes[1..].as_chunks_mut::<8>().0.iter_mut().zip(fields) {
             place.copy_from_slice(&field.to_le_bytes());
         }
         bytes[STAMP_SIZE - 4..].copy_from_slice(&crc.finalize().to_le_bytes());

@@ -8,7 +8,8 @@
 use std::alloc::{GlobalAlloc, Layout};
 
 use libmimalloc_sys::{
-    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
+    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_usable_size, mi_zalloc,
+    mi_zalloc_aligned,
 };
 
 /// Every block of mimalloc begins at a multiple of this, because every size class is a multiple of it.
@@ -18,10 +19,6 @@ const WORD: usize = size_of::<usize>();
 /// Otherwise a buffer that doubles repeatedly would take up to three times its length.
 const LARGE_BYTES: usize = 16 << 20;
 
-unsafe extern "C" {
-    fn mi_usable_size(block: *const u8) -> usize;
-}
-
 /// # Safety
 /// As [`GlobalAlloc::realloc`], with a `size` above that of `layout`.
 #[cold]
@@ -30,7 +27,7 @@ unsafe fn grow_large(block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
     // SAFETY: both blocks have at least the old size. The old block is changed only after the new block has
     // been allocated.
     unsafe {
-        if size <= mi_usable_size(block) {
+        if size <= mi_usable_size(block.cast()) {
             return block;
         }
         let moved = Allocator.alloc(Layout::from_size_align_unchecked(size, layout.align()));

@@ -2,26 +2,20 @@
 //! PURGE).
 #![expect(unsafe_code, reason = "mimalloc has these functions only in C")]
 
-use std::ffi::{CStr, c_char, c_int, c_long, c_void};
+use std::ffi::{CStr, c_char, c_long, c_void};
 
-// Links mimalloc. Its functions are declared by hand below, because `libmimalloc_sys` would need an extra
-// dependency to declare them.
-use libmimalloc_sys as _;
-
-unsafe extern "C" {
-    safe fn mi_collect(force: bool);
-    safe fn mi_good_size(bytes: usize) -> usize;
-    safe fn mi_option_set_default(option: c_int, value: c_long);
-    fn mi_stats_print_out(out: unsafe extern "C" fn(*const c_char, *mut c_void), argument: *mut c_void);
-}
+use libmimalloc_sys::{
+    mi_collect, mi_good_size, mi_option_page_max_reclaim, mi_option_purge_delay, mi_option_set_default,
+    mi_stats_print_out,
+};
 
 /// Limits the number of partly used pages that mimalloc lets a thread keep for itself. Without a limit, a
 /// thread that deletes most keys keeps all their pages, and memory that other threads free in these pages is
 /// not returned while that thread is idle. Defragmentation would then only increase memory usage.
 pub fn share_sparse_pages() {
-    /// `mi_option_page_max_reclaim` in mimalloc.h: pages for each size class.
-    const PAGE_MAX_RECLAIM: c_int = 41;
-    mi_option_set_default(PAGE_MAX_RECLAIM, 64);
+    const PAGES_PER_SIZE_CLASS: c_long = 64;
+    // SAFETY: the option exists, and any number is valid for it.
+    unsafe { mi_option_set_default(mi_option_page_max_reclaim, PAGES_PER_SIZE_CLASS) };
 }
 
 /// Makes the allocator return free memory to the system after 50 ms instead of a second. The allocator reuses
@@ -29,21 +23,23 @@ pub fn share_sparse_pages() {
 /// hold the memory of both. In a measurement, SUNIONSTORE of 72 MB peaked at 234 MB instead of 304 MB. With a
 /// delay of 10 ms, a GET of 1 MB took 50% longer.
 pub fn shorten_purge_delay() {
-    /// `mi_option_purge_delay` in mimalloc.h, ms.
-    const PURGE_DELAY: c_int = 15;
-    mi_option_set_default(PURGE_DELAY, 50);
+    const DELAY_MS: c_long = 50;
+    // SAFETY: the option exists, and any number is valid for it.
+    unsafe { mi_option_set_default(mi_option_purge_delay, DELAY_MS) };
 }
 
 /// The number of bytes that an allocation of this size really takes: `bytes` rounded up to the allocator's
 /// next size class.
 pub fn block_bytes(bytes: usize) -> usize {
-    mi_good_size(bytes)
+    // SAFETY: the function only calculates.
+    unsafe { mi_good_size(bytes) }
 }
 
 /// Returns free memory to the system now instead of after the allocator's delay. Free blocks in pages that
 /// another thread allocates from stay with that thread.
 pub fn purge() {
-    mi_collect(true);
+    // SAFETY: the function touches only memory that is free, and may be called at any time.
+    unsafe { mi_collect(true) };
 }
 
 /// Returns the pages within a part of a large buffer to the system, so that a buffer can be moved without
@@ -78,7 +74,7 @@ pub fn report() -> String {
     const BYTES_MAX: usize = 64 << 10;
     let mut text = Vec::<u8>::with_capacity(BYTES_MAX);
     // SAFETY: `add` is called only before the function returns, and only on this thread.
-    unsafe { mi_stats_print_out(add, (&raw mut text).cast()) };
+    unsafe { mi_stats_print_out(Some(add), (&raw mut text).cast()) };
     String::from_utf8_lossy(&text).into_owned()
 }
 

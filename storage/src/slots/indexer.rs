@@ -40,7 +40,7 @@ pub(super) fn publish<'s>(
     slots: impl Iterator<Item = &'s mut Slot>,
     lsn: Option<Lsn>,
 ) {
-    let mut slots: smallvec::SmallVec<[_; 2]> =
+    let mut slots: smallvec::SmallVec<_, 2> =
         slots.filter_map(|slot| Some((slot.touched.take()?, slot))).collect();
     let changes = slots.iter().map(|(touched, slot)| SlotChanges {
         slot,
@@ -50,7 +50,7 @@ pub(super) fn publish<'s>(
         were_shown: touched.shown.is_some(),
     });
     let has_indexes = !slots.is_empty()
-        && indexer.is_some_and(|it| it.publish(&smallvec::SmallVec::<[_; 2]>::from_iter(changes), lsn));
+        && indexer.is_some_and(|it| it.publish(&smallvec::SmallVec::<_, 2>::from_iter(changes), lsn));
     for (mut touched, slot) in slots.drain(..) {
         if lsn.is_some() {
             slot.is_indexed &= has_indexes;

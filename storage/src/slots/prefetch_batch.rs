@@ -26,7 +26,7 @@ pub struct MemberArgs<'r> {
 }
 
 /// The member arguments of consecutive requests on one key.
-pub type Members<'r> = SmallVec<[MemberArgs<'r>; BATCH_MAX]>;
+pub type Members<'r> = SmallVec<MemberArgs<'r>, BATCH_MAX>;
 
 /// Prefetches the members that these requests on `key` need, when the key holds a large collection. Does
 /// nothing while the slot is locked.
@@ -52,7 +52,7 @@ pub(super) fn prefetch_slots(slots: &Slots, database: DatabaseId, from: u16) -> 
         return SLOT_COUNT;
     }
     let next = std::iter::successors(counts.next_slot(from), |id| counts.next_slot(id.number() + 1));
-    let next: SmallVec<[SlotId; BATCH_MAX]> = next.take(BATCH_MAX).collect();
+    let next: SmallVec<SlotId, BATCH_MAX> = next.take(BATCH_MAX).collect();
     next.iter().for_each(|&id| slots.prefetch(id));
     next.iter()
         .for_each(|&id| slots.with_if_unlocked(id, |slot| slot.keyspace(database).keys.prefetch_home(0)));
@@ -67,7 +67,7 @@ pub(super) fn prefetch_slots(slots: &Slots, database: DatabaseId, from: u16) -> 
 /// Collects up to [`BATCH_MAX`] keys and prefetches them together.
 #[derive(Default)]
 pub struct PrefetchBatch {
-    keys: SmallVec<[(SlotId, u64); BATCH_MAX]>,
+    keys: SmallVec<(SlotId, u64), BATCH_MAX>,
 }
 
 impl PrefetchBatch {

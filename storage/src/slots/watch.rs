@@ -34,7 +34,7 @@ struct ClientQueue {
 pub struct Watchers {
     /// The watched keys and the flags of their watchers. A short key with a single watcher needs no
     /// allocation, which matters because a WATCH of 500 keys adds 500 entries.
-    keys: HashMap<SmallVec<[u8; 32]>, SmallVec<[WatchFlag; 2]>>,
+    keys: HashMap<SmallVec<u8, 32>, SmallVec<WatchFlag, 2>>,
     queues: HashMap<Box<[u8]>, ClientQueue>,
     /// Keys with blocked clients that have changed since the last [`Watchers::take_changed_keys`].
     changed_keys: Vec<Box<[u8]>>,

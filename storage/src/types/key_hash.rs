@@ -57,7 +57,7 @@ pub fn hash_of(key: &[u8]) -> u64 {
 pub const BATCH_MAX: usize = 16;
 
 /// The hashes of the keys of a batch.
-pub(crate) fn hashes_of<'k>(keys: impl Iterator<Item = &'k [u8]>) -> SmallVec<[u64; BATCH_MAX]> {
+pub(crate) fn hashes_of<'k>(keys: impl Iterator<Item = &'k [u8]>) -> SmallVec<u64, BATCH_MAX> {
     keys.map(hash_of).collect()
 }
 

@@ -123,7 +123,7 @@ pub fn log_segment(input: &[u8]) {
     let header = SEGMENT_HEADER_SIZE as usize;
     // The input begins with edits to a valid header, each an offset and a byte to XOR there. The rest of the
     // input follows the header.
-    for change in next_part(&mut input).chunks_exact(3) {
+    for change in next_part(&mut input).as_chunks::<3>().0 {
         let at = usize::from(u16::from_le_bytes([change[0], change[1]])) % header;
         bytes[at] ^= change[2];
     }

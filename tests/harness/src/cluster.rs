@@ -228,7 +228,7 @@ impl ClusterUnderTest {
         let node = match program.family {
             Family::Holdfast => Node::from_program(&program.command(), &directory, options),
             Family::Valkey | Family::Redis => {
-                let theirs = options.chunks_exact(2).filter(|pair| is_known_to_redis(pair[0]));
+                let theirs = options.as_chunks::<2>().0.iter().filter(|pair| is_known_to_redis(pair[0]));
                 let options: Vec<&str> = theirs.flatten().copied().collect();
                 let mut node = Node::from_program(&program.command(), &directory, &options);
                 node.add_options(&["--appendonly", "yes", "--save", "", "--enable-debug-command", "yes"]);

@@ -168,14 +168,14 @@ fn read_value(client: &mut Client, key: &str) -> Value {
         "string" => Value::String(client.call(&["GET", key]).text()),
         "hash" => {
             let flat = texts(client.call(&["HGETALL", key]));
-            Value::Hash(flat.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect())
+            Value::Hash(flat.as_chunks().0.iter().cloned().map(|[field, value]| (field, value)).collect())
         }
         "list" => Value::List(texts(client.call(&["LRANGE", key, "0", "-1"])).into()),
         "set" => Value::Set(texts(client.call(&["SMEMBERS", key])).into_iter().collect()),
         "zset" => {
             let flat = texts(client.call(&["ZRANGE", key, "0", "-1", "WITHSCORES"]));
-            let pairs =
-                flat.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].parse().expect("a whole score")));
+            let pairs = flat.as_chunks().0.iter();
+            let pairs = pairs.map(|[member, score]| (member.clone(), score.parse().expect("a whole score")));
             Value::SortedSet(pairs.collect())
         }
         other => panic!("{key} is of type {other}"),

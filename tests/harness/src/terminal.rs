@@ -4,7 +4,8 @@ use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::process::{Child, Command};
 
-use nix::pty::{Winsize, openpty};
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
+use rustix::termios::{Winsize, tcsetwinsize};
 
 /// A running program, and the side of its terminal that a person has.
 pub struct Terminal {
@@ -20,11 +21,13 @@ impl Terminal {
     /// When it cannot be started.
     pub fn start(mut command: Command) -> Self {
         let size = Winsize { ws_row: 50, ws_col: 200, ws_xpixel: 0, ws_ypixel: 0 };
-        let sides = openpty(&size, None).expect("a terminal");
-        // Unlike the originals, the copies are not inherited by the programs of other tests.
-        let [input, output, errors, person] = [&sides.slave, &sides.slave, &sides.slave, &sides.master]
-            .map(|side| side.try_clone().expect("a descriptor"));
-        drop(sides);
+        // With CLOEXEC, the programs of other tests do not inherit the terminal.
+        let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+        let person = openpt(flags).expect("a terminal");
+        unlockpt(&person).expect("the terminal is new");
+        tcsetwinsize(&person, size).expect("a terminal has a size");
+        let [input, output, errors] =
+            [(); 3].map(|()| ioctl_tiocgptpeer(&person, flags).expect("its other side"));
         command.stdin(input).stdout(output).stderr(errors).env("TERM", "xterm").env("NO_COLOR", "1");
         Self { program: command.spawn().expect("it starts"), person: person.into(), printed: Vec::new() }
     }

@@ -196,7 +196,8 @@ fn a_master_that_missed_a_migration_takes_the_slot_back_when_it_can_quarantine_i
     let migrate = |cluster: &ClusterUnderTest, from: usize, to| {
         let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", cluster.id(to));
         wait_for("the slot to move", TIMEOUT, || {
-            Some(cluster.nodes[from].say(&line)).filter(|_| cluster.master_of_slot(to, slot) != to)
+            let reply = cluster.nodes[from].say(&line);
+            (cluster.master_of_slot(to, slot) != to).then_some(reply)
         });
     };
     answers(&cluster.nodes[master], "SET key old", "OK");

@@ -19,7 +19,7 @@ pub const MIGRATIONS_MAX: u32 = 20;
 pub fn migrations_seen_by(client: &mut Client) -> Vec<BTreeMap<String, String>> {
     let fields = |one: Reply| {
         let args: Vec<String> = one.array().iter().map(Reply::flat).collect();
-        args.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
+        args.as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect()
     };
     client.call(&["CLUSTER", "GETSLOTMIGRATIONS"]).array().into_iter().map(fields).collect()
 }

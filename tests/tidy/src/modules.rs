@@ -240,7 +240,8 @@ impl Modules {
 
 /// The names at the start of `code` that `::` joins.
 fn path(code: &[Token]) -> Vec<&'static str> {
-    let more = code[1..].chunks_exact(2).take_while(|pair| pair[0].is("::") && pair[1].kind == Kind::Name);
+    let more =
+        code[1..].as_chunks::<2>().0.iter().take_while(|pair| pair[0].is("::") && pair[1].kind == Kind::Name);
     std::iter::once(code[0].text).chain(more.map(|pair| pair[1].text)).collect()
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Connection<'s> {
 pub(crate) type Answers = Result<Vec<Value>, ServerError>;
 
 enum Link {
-    Alone(redis::Connection),
+    Alone(Box<redis::Connection>),
     Cluster(Box<ClusterConnection>),
 }
 
@@ -60,7 +60,7 @@ impl Link {
         if node.replica_set()?.is_some() || !node.is_in_cluster_mode()? {
             let mut connection = connect(&node.address, login)?;
             cmd("SELECT").arg(database).query::<()>(&mut connection).map_err(failed).with_context(cannot)?;
-            return Ok(Self::Alone(connection));
+            return Ok(Self::Alone(Box::new(connection)));
         }
         let builder = login.cluster_client(address)?.database_id(database);
         let builder = builder.connection_timeout(ANSWER_TIMEOUT).response_timeout(ANSWER_TIMEOUT);

@@ -69,12 +69,12 @@ impl Listed {
         let mut cursor = 0;
         loop {
             let (next, sets, parts) = ask(cursor)?;
-            for set in sets.chunks_exact(3) {
+            for set in sets.as_chunks::<3>().0 {
                 let directory = Directory::for_member(&set[2])
                     .context("a partitioned sorted set was written by a newer version of holdfast")?;
                 self.sets.push((number(&set[0])? as i64, set[1].clone(), directory));
             }
-            for part in parts.chunks_exact(2) {
+            for part in parts.as_chunks::<2>().0 {
                 self.parts.insert(part[0].clone(), number(&part[1])?);
             }
             if next == 0 {

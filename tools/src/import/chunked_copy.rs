@@ -116,7 +116,7 @@ fn collect(source: &mut Source, chunks: &mut ChunkedCopy<'_, '_>, name: &[u8], k
                     source.ask(&[command(scan, name).arg(cursor).arg("COUNT").arg(AT_ONCE).clone()])?;
                 if kind == "zset" {
                     // ZADD wants the score first.
-                    part.chunks_exact_mut(2).for_each(|pair| pair.swap(0, 1));
+                    part.as_chunks_mut::<2>().0.iter_mut().for_each(|pair| pair.swap(0, 1));
                 }
                 cursor = next;
                 (add, part, next == 0)

@@ -269,7 +269,7 @@ impl Comparison {
         let about: Vec<Vec<&[u8]>> =
             keys.iter().flat_map(|key| [vec![b"TYPE", *key], vec![b"MEMORY", b"USAGE", key]]).collect();
         let mut questions: Vec<(usize, [Vec<&[u8]>; 2])> = Vec::new();
-        for (index, about) in ask(source, part.database, &about)?.chunks_exact(2).enumerate() {
+        for (index, about) in ask(source, part.database, &about)?.as_chunks::<2>().0.iter().enumerate() {
             let Value::SimpleString(kind) = &about[0] else {
                 bail!("the reply to TYPE is not the name of a type")
             };
@@ -298,7 +298,7 @@ impl Comparison {
             let commands: Vec<_> = here.clone().flat_map(|(_, commands)| commands.clone()).collect();
             let replies = if commands.is_empty() { Vec::new() } else { ask(node, part.database, &commands)? };
             Ok(here
-                .zip(replies.chunks_exact(2))
+                .zip(replies.as_chunks::<2>().0)
                 .map(|((index, _), replies)| (*index, self.print(replies, now_ms)))
                 .collect())
         };

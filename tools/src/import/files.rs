@@ -38,7 +38,9 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
         std::fs::read_to_string(manifest)?.lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
     {
         let words = quoting::split(line.as_bytes()).unwrap_or_default();
-        let field = |name: &[u8]| words.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| &pair[1][..]);
+        let field = |name: &[u8]| {
+            words.as_chunks::<2>().0.iter().find(|pair| pair[0] == name).map(|pair| &pair[1][..])
+        };
         let (name, kind) = field(b"file")
             .zip(field(b"type"))
             .with_context(|| format!("the manifest contains an invalid line: {line:?}"))?;

@@ -103,7 +103,11 @@ fn counted(option: &str, words: Vec<String>) -> Vec<String> {
 
 /// The pairs of a name and a value in a reply.
 fn pairs(values: &[Value]) -> impl Iterator<Item = (String, &Value)> {
-    values.chunks_exact(2).filter_map(|pair| Some((redis::from_redis_value_ref(&pair[0]).ok()?, &pair[1])))
+    values
+        .as_chunks::<2>()
+        .0
+        .iter()
+        .filter_map(|pair| Some((redis::from_redis_value_ref(&pair[0]).ok()?, &pair[1])))
 }
 
 /// Builds the FT.CREATE command for the index that this reply to FT.INFO describes.
@@ -154,7 +158,7 @@ fn field(described: &[String]) -> Result<Vec<String>> {
     if let [word, algorithm, after @ ..] = rest
         && word == "algorithm"
     {
-        let options = after.chunks_exact(2).take_while(|pair| !pair[0].starts_with("INDEX"));
+        let options = after.as_chunks::<2>().0.iter().take_while(|pair| !pair[0].starts_with("INDEX"));
         let options = Vec::from_iter(options.flatten().map(|word| word.replace("data_type", "TYPE")));
         rest = &after[options.len()..];
         words.extend(counted(algorithm, options));

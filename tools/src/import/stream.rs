@@ -101,10 +101,8 @@ impl ImportStream {
     fn receive(&self, login: &Login) -> Result<()> {
         while !self.is_stopped.load(Relaxed) {
             let address = self.status.lock().address.clone();
-            match self.receive_from(&address, login) {
-                Ok(trouble) => self.status.lock().trouble = Some(format!("{address}: {trouble:#}")),
-                Err(error) => return Err(error),
-            }
+            let trouble = self.receive_from(&address, login)?;
+            self.status.lock().trouble = Some(format!("{address}: {trouble:#}"));
             std::thread::sleep(PAUSE);
         }
         Ok(())

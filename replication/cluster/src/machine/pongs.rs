@@ -20,7 +20,7 @@ impl Cluster {
         // election that the voter knew of then.
         let may_vote = self.registry.voters.contains(&self.me) && self.start_is_recorded();
         header.confirms_users =
-            Some(asking.ping_token).filter(|_| may_vote && self.users_lease.may_confirm(asking));
+            (may_vote && self.users_lease.may_confirm(asking)).then_some(asking.ping_token);
         if may_vote && lease::may_grant(&self.registry, asking) {
             header.grants = Some(asking.ping_token);
             if let Some(peer) = self.table.get_mut(node) {

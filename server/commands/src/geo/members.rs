@@ -32,8 +32,10 @@ pub fn geoadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     if triples.is_empty() || triples.len() % 3 != 0 || options.only_new && options.only_existing {
         return Err(CommandError::Syntax);
     }
-    let entries =
-        triples.chunks_exact(3).map(|triple| Ok((position(triple[0], triple[1])?.score(), triple[2])));
+    let (triples, _) = triples.as_chunks();
+    let entries = triples
+        .iter()
+        .map(|&[longitude, latitude, member]| Ok((position(longitude, latitude)?.score(), member)));
     let entries = entries.collect::<CommandResult<Vec<_>>>()?;
     add_members(data, reply, arguments[1], &options, &entries)
 }

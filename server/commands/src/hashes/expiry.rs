@@ -276,7 +276,7 @@ pub fn hsetex(context: &mut DataContext<'_, '_>) -> CommandResult {
         }
     }
     let at_ms = options.time.map(|time| time.at_ms_or_now(data.now_ms(), "hsetex")).transpose()?;
-    let pairs = pairs.chunks_exact(2).map(|pair| (pair[0], pair[1]));
+    let pairs = pairs.as_chunks().0.iter().map(|&[field, value]| (field, value));
     pairs.clone().try_for_each(|(field, value)| check_length(field, value))?;
     let hash = data.hash(key)?;
     let exists = |(field, _): (&[u8], &[u8])| hash.is_some_and(|hash| hash.contains(field));

@@ -29,7 +29,7 @@ fn set_pairs(context: &mut DataContext<'_, '_>) -> CommandResult<usize> {
     }
     let key = arguments[1];
     data.hash(key)?;
-    let pairs = arguments[2..].chunks_exact(2);
+    let pairs = arguments[2..].as_chunks::<2>().0.iter();
     pairs.clone().try_for_each(|pair| check_length(pair[0], pair[1]))?;
     delete_expired_of(data, key, pairs.clone().map(|pair| pair[0]))?;
     let pairs = pairs.map(|pair| (pair[0].into(), pair[1].into())).collect();

@@ -109,7 +109,7 @@ fn add(context: &mut DataContext<'_, '_>, increment: bool) -> CommandResult {
     }
     options.check(pairs.len() / 2)?;
     // As in Redis, a wrong score is reported before a wrong type.
-    let entries = pairs.chunks_exact(2).map(|pair| Ok((float(pair[0])?, pair[1])));
+    let entries = pairs.as_chunks().0.iter().map(|&[score, member]| Ok((float(score)?, member)));
     let entries = entries.collect::<CommandResult<SmallList<_>>>()?;
     add_members(data, reply, arguments[1], &options, &entries)
 }

@@ -194,7 +194,7 @@ pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     if fields.iter().map(|word| word.len() + size_of::<u64>()).sum::<usize>() > ELEMENT_BYTES_MAX {
         return Err(CommandError::text("ERR Elements are too large to be stored"));
     }
-    let fields = fields.chunks_exact(2).map(|pair| (pair[0].into(), pair[1].into())).collect();
+    let fields = fields.as_chunks().0.iter().map(|&[field, value]| (field.into(), value.into())).collect();
     let entry = Mutation::StreamAdd { key: key.into(), id, fields };
     if let Some(message) = message {
         let mutations: Vec<_> = [entry].into_iter().chain(message.remember(data, key, id)?).collect();

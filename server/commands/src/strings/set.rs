@@ -128,7 +128,7 @@ pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn msetnx(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let pairs = pairs(arguments)?;
-    let all_new = pairs.chunks_exact(2).all(|pair| data.get(pair[0]).is_none());
+    let all_new = pairs.as_chunks().0.iter().all(|[key, _]| data.get(key).is_none());
     if all_new {
         store_pairs(data, pairs)?;
     }
@@ -144,8 +144,8 @@ fn pairs<'r, 'a>(arguments: &'r [&'a [u8]]) -> CommandResult<&'r [&'a [u8]]> {
 }
 
 fn store_pairs(data: &mut LockedSlots<'_>, pairs: &[&[u8]]) -> Result<(), Refusal> {
-    for pair in pairs.chunks_exact(2) {
-        store(data, pair[0], pair[1], Expiry::Clear)?;
+    for [key, value] in pairs.as_chunks().0 {
+        store(data, key, value, Expiry::Clear)?;
     }
     Ok(())
 }
@@ -161,8 +161,8 @@ pub fn msetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     };
     let options = SetOptions::parse(args, AllowedOptions::MsetEx)?;
     let expiry = expiry_after(&options, data, "msetex")?;
-    let pairs = pairs[2..].chunks_exact(2);
-    let fits = |pair: &[&[u8]]| match data.get(pair[0]) {
+    let pairs = pairs[2..].as_chunks::<2>().0.iter();
+    let fits = |pair: &[&[u8]; 2]| match data.get(pair[0]) {
         Some(_) => !options.only_new,
         None => !options.only_existing,
     };

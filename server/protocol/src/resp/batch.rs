@@ -15,7 +15,7 @@ const INLINE_ARGS: usize = 64;
 /// Complete requests, one after the other. Their arguments are slices of the read buffer.
 #[derive(Debug, Default)]
 pub struct Batch<'b> {
-    args: SmallVec<[&'b [u8]; INLINE_ARGS]>,
+    args: SmallVec<&'b [u8], INLINE_ARGS>,
     requests: [RequestEnd; BATCH_MAX],
     /// Number of entries of `requests` in use.
     count: usize,

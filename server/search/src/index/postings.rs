@@ -23,7 +23,7 @@ const FEW_MAX: usize = if cfg!(test) { 4 } else { 64 };
 /// would need an allocation for each such term.
 enum Numbers {
     /// A short list of document numbers, in ascending order.
-    Few(SmallVec<[u32; 4]>),
+    Few(SmallVec<u32, 4>),
     Many(Box<RoaringBitmap>),
 }
 
@@ -62,7 +62,7 @@ impl Terms {
 
     /// Adds or removes a document. Returns whether that has changed anything.
     fn change(&mut self, term: &[u8], number: u32, adds: bool) -> bool {
-        let mut entry = match self.terms.entry(Term::from_slice(term)) {
+        let mut entry = match self.terms.entry(Term::from(term)) {
             Entry::Occupied(entry) => entry,
             Entry::Vacant(_) if !adds => return false,
             Entry::Vacant(entry) => {

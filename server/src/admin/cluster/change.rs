@@ -191,7 +191,7 @@ pub fn ranges(context: &NodeContext<'_, '_, '_>, args: &[&[u8]]) -> CommandResul
         return Err(CommandError::wrong_arity(context.call.arguments));
     }
     let mut seen = Vec::new();
-    for pair in args.chunks_exact(2) {
+    for pair in args.as_chunks::<2>().0 {
         let first = slot_number(pair[0])?;
         let last = slot_number(pair[1])?;
         if first > last {

@@ -71,7 +71,7 @@ pub fn run(
 }
 
 fn begin(node: &Arc<Node>, session: &mut Session, arguments: &[Box<[u8]>], rng: &mut fastrand::Rng) -> Part {
-    let args: SmallVec<[&[u8]; 8]> = arguments.iter().map(|word| &**word).collect();
+    let args: SmallVec<&[u8], 8> = arguments.iter().map(|word| &**word).collect();
     let mut bytes = Vec::new();
     let mut scratch = Scratch::default();
     let mut data = node.store.lock(&[], platform::wall_clock_ms(), &mut scratch);

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::platform;
 
 /// Ids of clients, ascending.
-pub type Readers = SmallVec<[u64; 2]>;
+pub type Readers = SmallVec<u64, 2>;
 
 /// The keys are spread over this many maps. With a single map, picking a key to evict would get slower with
 /// every eviction: iteration starts at the first bucket, and earlier evictions have emptied the front.

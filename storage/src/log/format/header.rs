@@ -213,7 +213,7 @@ impl Watermark {
 
     /// The newest readable watermark in a header block, no matter how damaged the rest of the block is.
     pub fn newest_in(block: &[u8]) -> Option<Self> {
-        let watermarks = block.chunks_exact(SECTOR).skip(1).take(2);
+        let watermarks = block.as_chunks::<SECTOR>().0.iter().skip(1).take(2);
         let valid = watermarks
             .filter_map(|sector| Self::decode(sector).ok())
             .filter(|watermark| watermark.counter > 0);
@@ -222,9 +222,10 @@ impl Watermark {
 
     /// The unreadable watermarks in a header block: their offsets, and what is wrong.
     pub fn faults(block: &[u8]) -> Vec<(u64, HeaderFault)> {
-        let sectors = block.chunks_exact(SECTOR).enumerate().skip(1).take(2);
-        let fault =
-            |(index, sector)| Self::decode(sector).err().map(|fault| ((index * SECTOR) as u64, fault));
+        let sectors = block.as_chunks::<SECTOR>().0.iter().enumerate().skip(1).take(2);
+        let fault = |(index, sector): (usize, &[u8; SECTOR])| {
+            Self::decode(sector).err().map(|fault| ((index * SECTOR) as u64, fault))
+        };
         sectors.filter_map(fault).collect()
     }
 

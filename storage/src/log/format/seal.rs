@@ -85,7 +85,7 @@ impl Seal {
         while let Some((head, tail)) = rest.split_first_chunk::<6>() {
             let (slot, count) = (u16::from_le_bytes([head[0], head[1]]), u32_at(head, 2) as usize);
             let offsets = tail.get(..count.checked_mul(4)?)?;
-            slots.push((slot, offsets.chunks_exact(4).map(|four| u32_at(four, 0)).collect()));
+            slots.push((slot, offsets.as_chunks().0.iter().map(|four| u32::from_le_bytes(*four)).collect()));
             rest = &tail[offsets.len()..];
         }
         Some(Self { end_lsn: Lsn(u64_at(footer, 8)), records: u32_at(footer, 28), index: slots })

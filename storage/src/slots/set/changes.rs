@@ -465,7 +465,7 @@ fn append_group(
     stamp: Stamp,
     uncommitted: &mut Uncommitted,
 ) -> Result<Range<Lsn>, AppendError> {
-    let mut changed: SmallVec<[_; 16]> =
+    let mut changed: SmallVec<_, 16> =
         held.iter_mut().zip(records).filter(|(_, records)| !records.is_empty()).collect();
     changed.sort_unstable_by_key(|(held, _)| held.id);
     let mut left: usize = changed.iter().map(|(_, records)| records.count()).sum();

@@ -133,12 +133,12 @@ impl<'p> WaitPolicy<'p> {
 
 /// The held slots, in the order in which they were locked. The type does not expose a slice, so that
 /// [`held_slots_walked`] counts every iteration.
-pub(in crate::slots) struct HeldSlots<'a>(SmallVec<[Held<'a>; 1]>);
+pub(in crate::slots) struct HeldSlots<'a>(SmallVec<Held<'a>, 1>);
 
 impl<'a> HeldSlots<'a> {
     #[inline]
     pub(super) fn of(held: Held<'a>) -> Self {
-        Self(SmallVec::from_buf([held]))
+        Self(SmallVec::from([held]))
     }
 
     #[inline(never)]

@@ -44,7 +44,7 @@ impl Slots {
             let apply = |record: RecordView<'_>| self.apply_record(&record).map(|_| record.bytes.len());
             return group_at(records, lsn).map(apply).sum::<Result<_, _>>().map(Some);
         }
-        let mut ids = SmallVec::<[SlotId; 16]>::new();
+        let mut ids = SmallVec::<SlotId, 16>::new();
         let mut length = 0;
         let mut longest = 0;
         for record in group_at(records, lsn) {
@@ -109,7 +109,7 @@ impl Slots {
     #[inline]
     fn under_locks(
         &self,
-        ids: &mut SmallVec<[SlotId; 16]>,
+        ids: &mut SmallVec<SlotId, 16>,
         timeout: Duration,
         apply: impl FnOnce(&mut HeldSlots<'_>) -> Result<(), ReplayError>,
     ) -> Result<bool, ReplayError> {

@@ -104,7 +104,7 @@ impl<'s> Stored<'s> {
             return FieldValue { plain: self.bytes, unpacked: [0; PACKED_MAX], length: 0 };
         }
         let mut unpacked = [0; PACKED_MAX];
-        for (pair, packed) in unpacked.chunks_exact_mut(2).zip(self.bytes) {
+        for (pair, packed) in unpacked.as_chunks_mut::<2>().0.iter_mut().zip(self.bytes) {
             pair[0] = ALPHABET[usize::from(packed >> 4)];
             pair[1] = ALPHABET[usize::from(packed & 0x0f)];
         }

@@ -530,7 +530,7 @@ fn read_items(
                 let start = reader.at;
                 reader.item().and_then(|field| Some((field, reader.item()?))).ok_or(ValueFault::Length(start))
             };
-            let pairs = (0..first).map(pair).collect::<Result<SmallVec<[_; 16]>, _>>()?;
+            let pairs = (0..first).map(pair).collect::<Result<SmallVec<_, 16>, _>>()?;
             if hash.set_all(pairs.iter().copied()) < pairs.len() {
                 return Err(ValueFault::Contents(reader.at));
             }

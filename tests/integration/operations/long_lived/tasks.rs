@@ -180,10 +180,8 @@ fn fail_over(pair: &mut Pair) {
 /// objects if no file has the valid one.
 fn replace_disk(region: &mut Region, index: usize) {
     region.move_away(index);
-    region.start_with(
-        index,
-        &Some(format!("requirepass {FIRST_PASSWORD}")).filter(|_| index > 0).unwrap_or_default(),
-    );
+    region
+        .start_with(index, &if index > 0 { format!("requirepass {FIRST_PASSWORD}") } else { String::new() });
 }
 
 fn lose_disk(pair: &mut Pair) {

@@ -43,7 +43,9 @@ impl Lag {
     /// the standby has all writes up to that LSN.
     pub fn advance(&mut self, lsn: u64, has_all_slots: bool) {
         while let Some((_, moment)) = self.ends.pop_front_if(|(end, _)| *end <= lsn) {
-            self.reached = Some(moment).filter(|_| has_all_slots).or(self.reached);
+            if has_all_slots {
+                self.reached = Some(moment);
+            }
         }
     }
 

@@ -65,7 +65,7 @@ impl std::error::Error for ProtocolError {}
 /// One complete request.
 #[derive(Debug)]
 pub struct Request<'a> {
-    arguments: SmallVec<[&'a [u8]; 16]>,
+    arguments: SmallVec<&'a [u8], 16>,
     length: usize,
 }
 
