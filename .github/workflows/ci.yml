@@ -38,6 +38,9 @@ jobs:
         with:
           path: target/clients
           key: clients-${{ hashFiles('tests/harness/src/foreign_clients.rs', 'tests/system/applications/mod.rs') }}
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       # .ci/install gets the newest Redis and Valkey, and MinIO, from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
       # Tests make loop devices, network namespaces and containers with systemd. Only root may do that.
