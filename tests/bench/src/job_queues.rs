@@ -19,7 +19,7 @@ pub const LIBRARIES: [Library; 2] = [
     Library { name: "Sidekiq", command: &["sidekiq", "-r", "./sidekiq_rate.rb"] },
 ];
 
-const NODE_PACKAGES: [&str; 2] = ["bullmq@5.81.6", "ioredis@5.8.2"];
+const NODE_PACKAGES: [&str; 2] = ["bullmq@6.9.14", "ioredis@6.2.0"];
 
 impl Library {
     /// Sends `jobs` jobs, `senders` at a time, and returns the jobs done per second.

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 /// The version of redis-py that tests install when the system has none.
 const REDIS_PY: &str = "redis==6.4.0";
 /// The version of ioredis that tests install.
-const IOREDIS: &str = "ioredis@5.8.2";
+const IOREDIS: &str = "ioredis@6.2.0";
 
 /// Checkouts share these folders, so each list of packages has its own.
 fn directory(target_tmp: &str, name: &str, packages: &[&str]) -> PathBuf {

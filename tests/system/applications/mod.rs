@@ -27,7 +27,7 @@ mod sentinel_clients;
 
 const TARGET: &str = env!("CARGO_TARGET_TMPDIR");
 const SUITE: holdfast_harness::cluster::Suite = crate::suite("applications");
-const NODE_REDIS: &str = "redis@5.12.5";
+const NODE_REDIS: &str = "redis@6.4.0";
 const PYTHON_PACKAGES: [&str; 8] = [
     "celery[redis]==5.7.0",
     "redis==6.4.0",
@@ -39,10 +39,10 @@ const PYTHON_PACKAGES: [&str; 8] = [
     "channels_redis==4.3.0",
 ];
 const NODE_PACKAGES: [&str; 6] = [
-    "bullmq@5.81.6",
-    "ioredis@5.8.2",
+    "bullmq@6.9.14",
+    "ioredis@6.2.0",
     "redlock@5.0.0-beta.2",
-    "express@5.1.0",
-    "express-rate-limit@8.2.1",
-    "rate-limit-redis@4.3.0",
+    "express@5.3.0",
+    "express-rate-limit@8.7.6",
+    "rate-limit-redis@6.0.2",
 ];
