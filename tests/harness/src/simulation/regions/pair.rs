@@ -98,7 +98,8 @@ impl Pair<'_> {
             .run_as_operator(COMMAND_TIMEOUT, async move { holdfast_tools::run_simulated(&line).await });
         let done =
             done.map_or(Err("it does not end".into()), |done| done.map_err(|error| format!("{error:#}")));
-        done.inspect_err(|error| note(format_args!("holdfast: {error}")))?;
+        // Only reports on the standby's state exit with a failure but no error. Their output says why.
+        let _exit_code = done.inspect_err(|error| note(format_args!("holdfast: {error}")))?;
         Ok(self.sim.trace.since(start))
     }
 
