@@ -140,6 +140,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     file_limit::apply(&snapshot);
     holdfast_storage::platform::heap::share_sparse_pages();
     holdfast_storage::platform::heap::shorten_purge_delay();
+    holdfast_storage::platform::heap::return_small_ranges();
     if let Err(error) = huge_pages::forbid_while_small() {
         tracing::info!(%error, "could not disable huge pages; the system's setting stays in effect");
     }

@@ -5,8 +5,8 @@
 use std::ffi::{CStr, c_char, c_long, c_void};
 
 use libmimalloc_sys::{
-    mi_collect, mi_good_size, mi_option_page_max_reclaim, mi_option_purge_delay, mi_option_set_default,
-    mi_stats_print_out,
+    mi_collect, mi_good_size, mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_page_max_reclaim,
+    mi_option_purge_delay, mi_option_set_default, mi_stats_print_out,
 };
 
 /// Limits the number of partly used pages that mimalloc lets a thread keep for itself. Without a limit, a
@@ -24,8 +24,20 @@ pub fn share_sparse_pages() {
 /// delay of 10 ms, a GET of 1 MB took 50% longer.
 pub fn shorten_purge_delay() {
     const DELAY_MS: c_long = 50;
+    // SAFETY: the options exist, and any number is valid for them.
+    unsafe {
+        mi_option_set_default(mi_option_purge_delay, DELAY_MS);
+        // By default, mimalloc waits four times the delay for most of its memory.
+        mi_option_set_default(mi_option_arena_purge_mult, 1);
+    }
+}
+
+/// Makes the allocator return free ranges that are smaller than a huge page (2 MiB). By default it keeps
+/// them if the system has transparent huge pages, so scattered keys would pin nearly all freed memory.
+pub fn return_small_ranges() {
+    const ALLOW_AND_SPLIT_HUGE_PAGES: c_long = 1;
     // SAFETY: the option exists, and any number is valid for it.
-    unsafe { mi_option_set_default(mi_option_purge_delay, DELAY_MS) };
+    unsafe { mi_option_set_default(mi_option_allow_thp, ALLOW_AND_SPLIT_HUGE_PAGES) };
 }
 
 /// The number of bytes that an allocation of this size really takes: `bytes` rounded up to the allocator's
@@ -92,12 +104,29 @@ mod tests {
             libmimalloc_sys::mi_free(block);
             block
         };
-        let is_in_ram = || {
-            let (page, mut state) = (block.map_addr(|address| (address + BYTES / 2) & !0xffff), 0);
-            // SAFETY: the call reads no memory, and writes one byte for the one page.
-            unsafe { libc::mincore(page, 1, &raw mut state) == 0 && state & 1 == 1 }
-        };
         purge();
-        assert!(!is_in_ram());
+        assert!(!is_in_ram(block, BYTES));
+
+        // In the same test, because mimalloc skips a purge while another thread runs one.
+        const SMALL_BYTES: usize = 1 << 20;
+        return_small_ranges();
+        // SAFETY: each block has this size, and is freed once.
+        unsafe {
+            let pairs = [(); 32].map(|()| [(); 2].map(|()| libmimalloc_sys::mi_malloc(SMALL_BYTES)));
+            pairs.iter().flatten().for_each(|block| block.write_bytes(1, SMALL_BYTES));
+            pairs.iter().for_each(|[freed, _]| libmimalloc_sys::mi_free(*freed));
+            holdfast_test_support::wait::wait_until("small ranges to be returned", || {
+                purge();
+                pairs.iter().filter(|[freed, _]| !is_in_ram(*freed, SMALL_BYTES)).count() >= 16
+            });
+            pairs.iter().for_each(|[_, kept]| libmimalloc_sys::mi_free(*kept));
+        }
+    }
+
+    /// Whether the middle of a block of this size is in memory.
+    fn is_in_ram(block: *mut c_void, bytes: usize) -> bool {
+        let (page, mut state) = (block.map_addr(|address| (address + bytes / 2) & !0xffff), 0);
+        // SAFETY: the call reads no memory, and writes one byte for the one page.
+        unsafe { libc::mincore(page, 1, &raw mut state) == 0 && state & 1 == 1 }
     }
 }
