@@ -303,6 +303,11 @@ impl Cluster {
             partners.extend(
                 self.healthy_replicas().filter(|replica| self.zone_of(*replica) != self.zone_of(self.me)),
             );
+            // Echoes to suspected voters are probably lost, which would count against this node's link.
+            let is_healthy = |node: &NodeId| self.table.health(*node) == Health::Fine;
+            if partners.iter().any(is_healthy) {
+                partners.retain(is_healthy);
+            }
             self.send_echo(now_ms, &partners, out);
         }
         false
@@ -330,11 +335,17 @@ impl Cluster {
             && echoes.have_passed_unlike(replica_echoes, now_ms, 1)
             && echoes.may_test_rate(replica_echoes, now_ms);
         let burst_fetches = self.burst_test_fetches(now_ms);
-        // One voter must fetch the whole burst, so continue with the one that has come furthest.
-        let furthest = echoes.most_fetched().map(|(voter, _)| voter).filter(|it| partners.contains(it));
-        let partners = if burst_fetches.and(furthest).is_some() { furthest.as_slice() } else { partners };
         let test_fetches = burst_fetches.or(is_rate_test.then_some(RATE_TEST_FETCHES));
         let fetches = test_fetches.unwrap_or_else(|| self.fetches_of_next_echo(now_ms));
+        // One voter must fetch the whole burst, so continue with the one that has come furthest. With a large
+        // backlog, the ordinary echoes are long enough to do that.
+        let adds_to_burst = burst_fetches.is_some()
+            || test_fetches.is_none()
+                && fetches > 1
+                && self.only_replica().is_some()
+                && self.untested_burst_bytes(now_ms) > 0;
+        let furthest = echoes.most_fetched().map(|(voter, _)| voter).filter(|it| partners.contains(it));
+        let partners = if adds_to_burst && furthest.is_some() { furthest.as_slice() } else { partners };
         let limit_ms = self.round_trip_limit_ms(now_ms);
         let purpose = if limit_ms.is_some() { EchoPurpose::OwnInboundLink } else { EchoPurpose::OwnLink };
         let table = &self.table;

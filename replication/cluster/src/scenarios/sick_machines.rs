@@ -365,6 +365,25 @@ fn a_master_that_suspects_the_third_machine_still_tests_its_link_before_its_last
 }
 
 #[test]
+fn a_leaving_replica_is_asked_for_an_echo_instead_of_suspected_voters() {
+    for earlier_stalls in 0..3 {
+        let mut w = on_three_machines(1, FormatLevel::ECHOES);
+        // Echoes go to their partners in turn, so earlier ones decide which partner is next.
+        for _ in 0..earlier_stalls {
+            delay_replicas(&mut w, 100, 0);
+            w.run(200);
+            delay_replicas(&mut w, 0, 0);
+            w.run(1500);
+        }
+        w.partition(&[1, 6], &[3, 5], true);
+        w.run(2 * TIMEOUT_MS);
+        delay_replicas(&mut w, 1000, 0);
+        assert!(is_alone_after_leave(&mut w));
+        assert_eq!(w.master_of(1, 2), 1, "after {earlier_stalls} stalls");
+    }
+}
+
+#[test]
 fn a_master_lets_its_last_replica_leave_only_when_an_echo_gets_through() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     break_link_of_master(&mut w);

@@ -96,7 +96,9 @@ fn one_slow_transfer_to_the_third_machine_does_not_rule_out_a_traffic_limit() {
 
 #[test]
 fn the_bursts_that_a_limit_allows_to_several_voters_do_not_add_up() {
-    for (burst_bytes, is_blamed) in [(48 << 20, false), (u64::MAX, true)] {
+    let cases = [(48 << 20, false), (u64::MAX, true)];
+    for ((burst_bytes, is_blamed), owed_bytes) in cases.into_iter().flat_map(|it| [(it, 2000), (it, 5 << 20)])
+    {
         let mut w = on_three_machines(1, FormatLevel::ECHOES);
         for log_end in [1, 48 << 20] {
             w.nodes.get_mut(&node_id(1)).unwrap().delays.log_end = Lsn(log_end);
@@ -108,7 +110,7 @@ fn the_bursts_that_a_limit_allows_to_several_voters_do_not_add_up() {
         limited.loses_echoes_to_replica = true;
         let is_blamed_after = |tenths: &u64| {
             delay_replicas(&mut w, 100 * tenths, 0);
-            w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas[0].owed_bytes = 2000;
+            w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas[0].owed_bytes = owed_bytes;
             w.run(100);
             w.master_of(1, 2) == 1 && blame_of_replica_4(&w) != Blame::Unproven
         };
