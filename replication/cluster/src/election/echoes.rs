@@ -162,7 +162,7 @@ pub struct Echoes {
     has_last_failed: bool,
     /// When an echo was last lost, and not merely late.
     lost_ms: Option<u64>,
-    /// When the last echo ended, unless it was lost.
+    /// When the last echo ended, if it was answered. Refused echoes do not count as the last one.
     got_through_ms: Option<u64>,
     /// When an echo last failed because this node's own traffic saturated the link.
     crowded_out_ms: Option<u64>,
@@ -298,10 +298,11 @@ impl Echoes {
             self.fetches = 1;
             return;
         }
-        self.got_through_ms = (outcome != EchoOutcome::Lost).then_some(now_ms);
+        // A refused echo has carried no data, and the firewall that refuses it may be this machine's.
         if outcome == EchoOutcome::Refused {
             return;
         }
+        self.got_through_ms = is_answered.then_some(now_ms);
         self.ended_ms = now_ms;
         self.losses_in_a_row = if outcome == EchoOutcome::Lost { self.losses_in_a_row + 1 } else { 0 };
         if has_passed {
@@ -432,7 +433,7 @@ impl Echoes {
         self.is_link_unreliable(now_ms) || has_just_failed && !has_just_passed
     }
 
-    /// Whether the last echo is recent and was not lost. It may have been late.
+    /// Whether the last echo that was not refused is recent and was answered. It may have been late.
     pub fn has_one_got_through(&self, now_ms: u64) -> bool {
         self.got_through_ms.is_some_and(|ms| now_ms <= ms + VALID_MS)
     }

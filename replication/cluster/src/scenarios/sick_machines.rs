@@ -396,6 +396,24 @@ fn a_master_lets_its_last_replica_leave_only_when_an_echo_gets_through() {
 }
 
 #[test]
+fn a_master_whose_firewall_rejects_its_echoes_does_not_let_its_last_replica_leave() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    w.nodes.get_mut(&node_id(1)).unwrap().refuses_connections = true;
+    assert!(!(0..5).any(|_| is_alone_after_leave(&mut w)));
+    w.nodes.get_mut(&node_id(1)).unwrap().refuses_connections = false;
+    assert!(is_alone_after_leave(&mut w));
+}
+
+#[test]
+fn a_voter_that_has_just_stopped_does_not_keep_the_last_replica_from_leaving() {
+    for stopped in [3, 5] {
+        let mut w = on_three_machines(1, FormatLevel::ECHOES);
+        w.nodes.get_mut(&node_id(stopped)).unwrap().cannot_connect_back = true;
+        assert!(is_alone_after_leave(&mut w), "voter {stopped} refuses the echo");
+    }
+}
+
+#[test]
 fn a_master_that_is_alone_says_when_its_link_keeps_its_replica_out() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     let own = &w.registry(1).shards[&shard_id(1)];
