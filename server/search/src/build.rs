@@ -189,7 +189,8 @@ impl Indexes {
 
     /// Advances the pass to the walk's position, and adds the documents of a slot that is still locked.
     fn add_found(&self, walk: &mut Walk) -> Result<(), Outdated> {
-        let state = &mut *self.state.write();
+        let mut lock = self.state.write();
+        let state = &mut *lock;
         let position = state.passes.by_id.get(&walk.id).map(|pass| pass.next);
         if state.passes.version != walk.version || position != Some(walk.from) {
             return Err(Outdated);
@@ -197,11 +198,12 @@ impl Indexes {
         state.has_uncommitted |= walk.is_uncommitted;
         let is_growing = !walk.found.is_empty();
         walk.found_bytes = 0;
+        let mut unfinished = Vec::new();
         for Found { rank, key, read, covering } in walk.found.drain(..) {
             let entry =
                 state.entries.get_mut(&walk.catalog.schemas[rank].name).expect("no index was removed");
             debug_assert_eq!(entry.stage, Stage::Building(walk.id));
-            self.put(entry, &key, read, covering);
+            unfinished.extend(self.put(entry, &key, read, covering));
         }
         while is_growing && self.index_bytes() > self.room_bytes() && self.abandon_largest(state, walk.id) {}
         match walk.next {
@@ -217,7 +219,10 @@ impl Indexes {
                 state.prune_passes();
             }
         }
-        if state.passes.version == walk.version { Ok(()) } else { Err(Outdated) }
+        let outcome = if state.passes.version == walk.version { Ok(()) } else { Err(Outdated) };
+        drop(lock);
+        unfinished.into_iter().for_each(|put| self.finish_put(put));
+        outcome
     }
 
     /// Stops building the largest index of a pass, so that as many indexes as possible fit into memory.

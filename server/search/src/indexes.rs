@@ -19,7 +19,7 @@ use crate::catalog::Catalog;
 use crate::cursors::{Cursor, Cursors};
 use crate::definitions::{Definitions, FIRST_SLOT, Part};
 use crate::document::Document;
-use crate::index::Index;
+use crate::index::{Index, Relisting};
 use crate::options::shown;
 use crate::schema::Schema;
 use crate::sources::Failure;
@@ -28,6 +28,7 @@ use crate::sources::Failure;
 /// bytes.
 pub(crate) const PENDING_BYTES_MAX: usize = 8 << 20;
 /// However short memory is, the postings of one key may take this many bytes in all indexes together.
+/// Postings up to this size are also changed in one step.
 pub(crate) const ALWAYS_LISTED_BYTES: usize = 1 << 20;
 
 /// The indexes of a node.
@@ -42,6 +43,8 @@ pub struct Indexes {
     /// See [`Self::set_room`].
     room_bytes: AtomicU64,
     index_bytes: AtomicU64,
+    /// The memory that the running calls of [`Self::finish_put`] may still add to `index_bytes`, at most.
+    reserved_bytes: AtomicU64,
     cursor_bytes: AtomicU64,
     schema_bytes: AtomicU64,
 }
@@ -199,6 +202,16 @@ pub(crate) fn pending_bytes(read: &Read) -> usize {
     size_of::<Read>() + read.iter().flatten().map(Document::memory_bytes).sum::<usize>()
 }
 
+/// A document that is in its index, and whose postings are not up to date yet.
+pub(crate) struct UnfinishedPut {
+    schema: Arc<Schema>,
+    /// The [generation](Entry::generation) of the index.
+    generation: u64,
+    /// The number of indexes that cover the key.
+    covering: usize,
+    relisting: Relisting,
+}
+
 impl Entry {
     fn new(schema: Schema, passes: &mut Passes) -> Self {
         Self {
@@ -245,6 +258,7 @@ impl Indexes {
             cursors,
             room_bytes: AtomicU64::new(u64::MAX),
             index_bytes: AtomicU64::new(0),
+            reserved_bytes: AtomicU64::new(0),
             cursor_bytes: AtomicU64::new(0),
             schema_bytes: AtomicU64::new(0),
         }
@@ -274,24 +288,60 @@ impl Indexes {
 
     /// Puts the result of reading a key into an index. A key that cannot be indexed is removed from the
     /// index, and counted as a failure. `covering` is the number of indexes that cover the key.
-    pub(crate) fn put(&self, entry: &mut Entry, key: &[u8], read: Read, covering: usize) {
+    ///
+    /// The postings of a large document are left for [`Self::finish_put`].
+    #[must_use]
+    pub(crate) fn put(
+        &self,
+        entry: &mut Entry,
+        key: &[u8],
+        read: Read,
+        covering: usize,
+    ) -> Option<UnfinishedPut> {
         debug_assert!(entry.stage.follows_writes(), "an index in stage {:?} stays empty", entry.stage);
         if let Some(Err(failure)) = &read {
             entry.failures += 1;
             entry.last_failure = Some((shown(key), failure.to_string()));
             entry.has_crowded_out_keys |= *failure == Failure::CrowdedOut;
         }
-        // All indexes of one key share a part of the remaining room, so that enough is left for other keys.
-        let posting_bytes_max = match self.room_bytes() {
-            u64::MAX => usize::MAX,
-            room_bytes => {
-                let left_bytes = room_bytes.saturating_sub(self.index_bytes()) as usize;
-                (left_bytes / 4).max(ALWAYS_LISTED_BYTES) / covering
+        let Entry { schema, index, generation, .. } = entry;
+        let relisting = self.change_index(index, |index| {
+            index.begin_put(schema, key, read.and_then(Result::ok), ALWAYS_LISTED_BYTES / covering)
+        })?;
+        Some(UnfinishedPut { schema: schema.clone(), generation: *generation, covering, relisting })
+    }
+
+    /// Updates the postings that [`Self::put`] has left, and takes the lock of the indexes for each short
+    /// step. The key's slot must still be locked, so that no other version of the key is put meanwhile.
+    pub(crate) fn finish_put(&self, put: UnfinishedPut) {
+        let UnfinishedPut { schema, generation, covering, relisting } = put;
+        let added_bytes = relisting.added_bytes(&schema) as u64;
+        let reservation = self.reserved_bytes.try_update(Relaxed, Relaxed, |reserved_bytes| {
+            // All indexes of one key share a part of the remaining room, so that enough is left for other
+            // keys.
+            let left_bytes = self.room_bytes().saturating_sub(self.index_bytes() + reserved_bytes);
+            let allowed_bytes = (left_bytes / 4).max(ALWAYS_LISTED_BYTES as u64) / covering as u64;
+            (added_bytes <= allowed_bytes).then_some(reserved_bytes + added_bytes)
+        });
+        let relisting = if reservation.is_ok() { relisting } else { relisting.without_new_postings() };
+        relisting.run(&schema, |change| {
+            let mut state = self.state.write();
+            if let Some(entry) = state.entries.get_mut(&schema.name).filter(|it| it.generation == generation)
+            {
+                self.change_index(&mut entry.index, change);
             }
-        };
-        let before = entry.index.memory_bytes() as u64;
-        entry.index.put_within(&entry.schema, key, read.and_then(Result::ok), posting_bytes_max);
-        self.index_bytes.fetch_add((entry.index.memory_bytes() as u64).wrapping_sub(before), Relaxed);
+        });
+        if reservation.is_ok() {
+            self.reserved_bytes.fetch_sub(added_bytes, Relaxed);
+        }
+    }
+
+    /// Changes an index, and accounts for the memory that it gains or loses.
+    fn change_index<R>(&self, index: &mut Index, change: impl FnOnce(&mut Index) -> R) -> R {
+        let before = index.memory_bytes() as u64;
+        let result = change(index);
+        self.index_bytes.fetch_add((index.memory_bytes() as u64).wrapping_sub(before), Relaxed);
+        result
     }
 
     /// Empties an index, and puts it into this stage.

@@ -2,6 +2,7 @@
 //!
 //! The changed slots are still locked meanwhile. Reading the keys takes most of the time, so that is done
 //! before the lock of the indexes is taken, if possible. The lock is then held until all changes are in.
+//! Only the postings of large documents are updated afterwards, in short steps.
 
 use std::sync::Arc;
 
@@ -13,7 +14,9 @@ use smallvec::SmallVec;
 use crate::catalog::Catalog;
 use crate::definitions::Definitions;
 use crate::document::{Document, StoredKey};
-use crate::indexes::{Indexes, PENDING_BYTES_MAX, Position, Read, Stage, State, pending_bytes};
+use crate::indexes::{
+    Indexes, PENDING_BYTES_MAX, Position, Read, Stage, State, UnfinishedPut, pending_bytes,
+};
 use crate::sources::Allowance;
 
 /// One command, transaction or script may always add this many bytes to the indexes, even if they exceed
@@ -112,7 +115,8 @@ impl Indexer for Indexes {
         }
 
         // Step 2: take the lock, and switch to the definitions that apply to the keys.
-        let state = &mut *self.state.write();
+        let mut lock = self.state.write();
+        let state = &mut *lock;
         if let Some(change) = new_definitions {
             self.redefine(state, Definitions::of(change.slot.keyspace(DatabaseId::INDEXES)));
         }
@@ -124,8 +128,11 @@ impl Indexer for Indexes {
         // Step 3: change the contents of the indexes.
         let bytes_max = state.provisional_bytes_max.take().unwrap_or(self.index_bytes() + GROWTH_BYTES_MAX);
         let bytes_max = bytes_max.max(self.room_bytes());
+        let mut unfinished = Vec::new();
         loop {
-            batch.updates.into_iter().for_each(|update| self.apply(state, update, lsn, bytes_max));
+            for update in batch.updates {
+                unfinished.extend(self.apply(state, update, lsn, bytes_max));
+            }
             if batch.unread.is_empty() {
                 break;
             }
@@ -145,7 +152,12 @@ impl Indexer for Indexes {
             }
             Phase::Resolved(lsn) => state.resolve(lsn),
         }
-        !state.entries.is_empty()
+        let has_indexes = !state.entries.is_empty();
+        drop(lock);
+
+        // Step 5, beside searches and other writes: update the postings of large documents.
+        unfinished.into_iter().for_each(|put| self.finish_put(put));
+        has_indexes
     }
 
     fn memory_bytes(&self) -> u64 {
@@ -214,7 +226,13 @@ impl Indexes {
     }
 
     /// Puts an update into its index. The index is suspended if it makes all indexes exceed `bytes_max`.
-    fn apply(&self, state: &mut State, update: Update<'_>, lsn: Option<Lsn>, bytes_max: u64) {
+    fn apply(
+        &self,
+        state: &mut State,
+        update: Update<'_>,
+        lsn: Option<Lsn>,
+        bytes_max: u64,
+    ) -> Option<UnfinishedPut> {
         let (State { entries, catalog, passes, .. }, Update { rank, key, read, covering }) = (state, update);
         let entry = entries.get_mut(&catalog.schemas[rank].name).expect("the catalog lists the entries");
         debug_assert!(Arc::ptr_eq(&entry.schema, &catalog.schemas[rank]));
@@ -222,16 +240,17 @@ impl Indexes {
             shortage.writes_left = shortage.writes_left.saturating_sub(1);
         }
         if !entry.stage.follows_writes() {
-            return;
+            return None;
         }
         // If the builder has not reached the key yet, it counts the failure. So the failure counts only once.
         let is_unread = passes.position(entry.stage).is_some_and(|next| next.slot < SlotId::from_key(key));
-        self.put(entry, key, read.filter(|read| read.is_ok() || !is_unread), covering);
+        let unfinished = self.put(entry, key, read.filter(|read| read.is_ok() || !is_unread), covering);
         entry.lsn = entry.lsn.max(lsn.unwrap_or_default());
         if self.index_bytes() > bytes_max {
             self.clear(entry, Stage::Suspended, passes);
         } else if entry.index.is_exhausted() {
             self.rebuild(entry, passes);
         }
+        unfinished
     }
 }

@@ -35,7 +35,7 @@ fn touch(indexes: &Indexes, number: usize) {
     let (key, value) = (number.to_string().into_bytes(), json(&format!("[{number}]")));
     entry.stage = Stage::Built;
     let read = Document::read(&entry.schema, &key, ValueRef::Json(&value), None);
-    indexes.put(entry, &key, read, 1);
+    assert!(indexes.put(entry, &key, read, 1).is_none(), "a small document is put in one step");
 }
 
 /// Runs a search whose two results are touched during its first two attempts. `results` must return the

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use fastrand::Rng;
 use holdfast_ids::SlotId;
@@ -9,8 +10,10 @@ use holdfast_json::{Json, Text};
 use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_storage::types::ValueRef;
 
+use crate::definitions::Definitions;
 use crate::document::{Document, List, Value};
-use crate::index::{Candidates, Finder, Index};
+use crate::index::{Candidates, Finder, Index, Watch};
+use crate::indexes::{Indexes, State};
 use crate::query::{Condition, Evaluator, Limit, Probe, Query, Settings, Statistics, Work};
 use crate::schema::{Kind, Schema};
 
@@ -82,6 +85,108 @@ fn random_document(rng: &mut Rng) -> String {
     format!("{{{}}}", Vec::from_iter(members).join(","))
 }
 
+/// Ends a search whose candidates were collected since `watch` began. Returns the sorted keys of the matches.
+fn keys_found(
+    index: &Index,
+    Candidates { mut numbers, unchecked }: Candidates<'_>,
+    watch: &Watch,
+    condition: &Condition,
+    evaluator: Evaluator<'_>,
+) -> Vec<Arc<[u8]>> {
+    let doubtful = index.settle(&mut numbers, watch, 1);
+    let is_found = |(number, document): &(u32, &Document)| {
+        if doubtful.contains(*number) {
+            evaluator.matches(condition, document)
+        } else {
+            unchecked.iter().all(|part| evaluator.matches(part, document))
+        }
+    };
+    let found = index.table.documents(numbers.iter()).filter(is_found);
+    let mut keys = Vec::from_iter(found.map(|(_, document)| document.key.clone()));
+    keys.sort();
+    keys
+}
+
+#[test]
+fn searches_between_the_steps_of_a_relisting_find_what_the_plain_evaluator_finds() {
+    let (schema, work) = (schema(), Work::new(Limit::Usual, 0));
+    let evaluator = Evaluator { schema: &schema, now_ms: 1, work: &work };
+    let mut rng = Rng::with_seed(6);
+    let mut index = Index::default();
+    let mut model = BTreeMap::new();
+    let mut steps = 0;
+    for _ in 0..1000 {
+        let key = rng.u8(..10).to_string();
+        let text = (rng.u8(..4) > 0).then(|| random_document(&mut rng));
+        let read = || text.as_ref().map(|text| document(&schema, &key, text));
+        model.insert(key.clone(), read());
+        let query = random_query(&mut rng, 2);
+        let condition = parse(&schema, "2", query.as_bytes()).unwrap().condition;
+        let matches = model.values().flatten().filter(|it| evaluator.matches(&condition, it));
+        let expected = Vec::from_iter(matches.map(|it| it.key.clone()));
+        let begin_search = |index: &Index| {
+            let access = |read: &mut dyn FnMut(&Index)| read(index);
+            (index.watch(), Finder { schema: &schema, access: &access, work: &work }.candidates(&condition))
+        };
+        let Some(relisting) = index.begin_put(&schema, key.as_bytes(), read(), 0) else { continue };
+        // Each search begins before a step, and ends after it.
+        relisting.run(&schema, |change| {
+            let (watch, candidates) = begin_search(&index);
+            change(&mut index);
+            assert_eq!(keys_found(&index, candidates, &watch, &condition, evaluator), expected, "{query}");
+            steps += 1;
+        });
+        let (watch, mut candidates) = begin_search(&index);
+        assert!(index.settle(&mut candidates.numbers, &watch, 1).is_empty(), "all documents are listed");
+        assert_eq!(keys_found(&index, candidates, &watch, &condition, evaluator), expected, "{query}");
+    }
+    assert!(steps > 5000, "{steps}");
+    model.keys().for_each(|key| index.put(&schema, key.as_bytes(), None));
+    assert_eq!((index.memory_bytes(), index.terms_and_entries()), (0, (0, 0)));
+}
+
+#[test]
+fn a_search_that_has_read_incomplete_postings_tests_the_document_itself() {
+    let (schema, work) = (schema(), Work::new(Limit::Usual, 0));
+    let condition = parse(&schema, "2", b"dog").unwrap().condition;
+    let mut index = Index::default();
+    let relisting = index.begin_put(&schema, b"key", Some(document(&schema, "key", r#"{"x":"dog"}"#)), 0);
+    let watch = index.watch();
+    let access = |read: &mut dyn FnMut(&Index)| read(&index);
+    let candidates = Finder { schema: &schema, access: &access, work: &work }.candidates(&condition);
+    assert!(candidates.numbers.is_empty());
+    relisting.unwrap().run(&schema, |change| change(&mut index));
+    let evaluator = Evaluator { schema: &schema, now_ms: 1, work: &work };
+    assert_eq!(keys_found(&index, candidates, &watch, &condition, evaluator).len(), 1);
+}
+
+#[test]
+fn the_postings_of_a_long_text_are_added_after_the_lock_of_the_indexes_was_released() {
+    const WORDS: usize = 20_000;
+    let json = |text: &str| Json::of(&Text::parse(text.as_bytes()).unwrap());
+    let definitions =
+        json(r#"{"indexes":{"index":["ON","JSON","SCHEMA","$","AS","x","TEXT"]},"aliases":{}}"#);
+    let text = json(&format!("\"{}\"", String::from_iter((0..WORDS).map(|word| format!("{word} ")))));
+    for is_cleared_meanwhile in [false, true] {
+        let indexes = Indexes::new(true);
+        let mut lock = indexes.state.write();
+        indexes.redefine(&mut lock, Definitions::of_value(Some(ValueRef::Json(&definitions))));
+        let State { entries, passes, .. } = &mut *lock;
+        let entry = entries.get_mut("index").unwrap();
+        let read = Document::read(&entry.schema, b"key", ValueRef::Json(&text), None);
+        let unfinished = indexes.put(entry, b"key", read, 1).expect("the text is long");
+        assert_eq!((entry.index.statistics().documents, entry.index.terms_and_entries()), (1, (0, 0)));
+        if is_cleared_meanwhile {
+            indexes.rebuild(entry, passes);
+        }
+        drop(lock);
+        indexes.finish_put(unfinished);
+        let index = &indexes.state.read().entries["index"].index;
+        assert_eq!(index.terms_and_entries().0, if is_cleared_meanwhile { 0 } else { WORDS });
+        assert_eq!(indexes.index_bytes(), index.memory_bytes() as u64);
+    }
+}
+
 #[test]
 fn the_index_finds_what_the_plain_evaluator_finds() {
     let (schema, mut rng, mut exact) = (schema(), Rng::with_seed(1), 0);
@@ -106,26 +211,13 @@ fn the_index_finds_what_the_plain_evaluator_finds() {
             (round % 8 == 0).then(change);
         };
         let watch = data.borrow().0.watch();
-        let Candidates { mut numbers, unchecked } =
-            Finder { schema: &schema, access: &access, work: &work }.candidates(&condition);
+        let candidates = Finder { schema: &schema, access: &access, work: &work }.candidates(&condition);
+        let is_exact = candidates.unchecked.is_empty();
         let (index, model, _) = &*data.borrow();
-        let changed = index.settle(&mut numbers, &watch, 1);
-        let is_found = |(number, document): &(u32, &Document)| {
-            if changed.contains(*number) {
-                matches(document)
-            } else {
-                unchecked.iter().all(|part| evaluator.matches(part, document))
-            }
-        };
-        let mut found =
-            Vec::from_iter(index.table.documents(numbers.iter()).filter(is_found).map(|(_, it)| &it.key));
-        found.sort();
-        assert_eq!(
-            found,
-            Vec::from_iter(model.values().flatten().filter(matches).map(|it| &it.key)),
-            "{text}"
-        );
-        exact += usize::from(unchecked.is_empty() && !found.is_empty());
+        let found = keys_found(index, candidates, &watch, &condition, evaluator);
+        let expected = model.values().flatten().filter(matches).map(|it| it.key.clone());
+        assert_eq!(found, Vec::from_iter(expected), "{text}");
+        exact += usize::from(is_exact && !found.is_empty());
     }
     assert!(exact > 800, "{exact}");
     let (mut index, model, _) = data.into_inner();
@@ -263,7 +355,7 @@ fn the_definitions_are_in_the_first_slot() {
 fn definitions_of_version_1_1_are_read() {
     let text = r#"{"indexes":{"shop":["ON","JSON","SCHEMA","$.a","TAG"]},"aliases":{"store":"shop"}}"#;
     let json = Json::of(&Text::parse(text.as_bytes()).unwrap());
-    let definitions = crate::definitions::Definitions::of_value(Some(ValueRef::Json(&json)));
+    let definitions = Definitions::of_value(Some(ValueRef::Json(&json)));
     let commands = Vec::from_iter(definitions.commands().iter().map(|words| words.join(" ")));
     assert_eq!(commands, ["FT.CREATE shop ON JSON SCHEMA $.a TAG", "FT.ALIASADD store shop"]);
     assert!(definitions.schema(&definitions.resolve("store")).is_some_and(|schema| schema.is_ok()));

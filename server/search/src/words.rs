@@ -156,13 +156,24 @@ impl Analysed {
     /// Iterates over the words, each with its stem. `None` marks the boundary between two strings of an
     /// array.
     pub fn places(&self) -> impl Iterator<Item = Option<(&str, &str)>> + Clone {
-        self.0
-            .split(WORD)
-            .skip(1)
-            .map(|word| (word != GAP).then(|| word.split_once(STEM).unwrap_or((word, word))))
+        places_in(&self.0)
     }
 
     pub fn words(&self) -> impl Iterator<Item = (&str, &str)> {
         self.places().flatten()
     }
+
+    /// Like [`Self::words`], but only the words that begin within this range of [`Self::bytes`].
+    pub fn words_within(&self, range: Range<usize>) -> impl Iterator<Item = (&str, &str)> {
+        let next_word =
+            |range: Range<usize>| Some(range.start + memchr::memchr(WORD as u8, &self.0.as_bytes()[range])?);
+        let text = next_word(range.clone())
+            .map_or("", |start| &self.0[start..next_word(range.end..self.bytes()).unwrap_or(self.bytes())]);
+        places_in(text).flatten()
+    }
+}
+
+/// See [`Analysed::places`]. `text` is a part of an analysed text, and consists of whole words.
+fn places_in(text: &str) -> impl Iterator<Item = Option<(&str, &str)>> + Clone {
+    text.split(WORD).skip(1).map(|word| (word != GAP).then(|| word.split_once(STEM).unwrap_or((word, word))))
 }

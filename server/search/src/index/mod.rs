@@ -7,6 +7,8 @@ mod table;
 mod postings;
 /// Narrows down which documents can meet a condition.
 mod candidates;
+/// Updates the postings of a large document in short steps.
+mod relisting;
 
 use std::collections::BTreeSet;
 use std::hash::BuildHasher as _;
@@ -19,10 +21,11 @@ use roaring::RoaringBitmap;
 
 use crate::document::Document;
 use crate::query::Statistics;
-use crate::schema::{Flag, Schema};
+use crate::schema::Schema;
 pub(crate) use candidates::{Candidates, Finder};
 use postings::Postings;
 pub(crate) use postings::Vocabulary;
+pub(crate) use relisting::Relisting;
 pub(crate) use table::{Shared, Table};
 
 /// The keys are spread over this many hash tables, so that no single table takes long to resize.
@@ -35,8 +38,9 @@ pub(crate) struct Index {
     numbers: Vec<HashMap<Arc<[u8]>, u32>>,
     pub next_number: u32,
     all: RoaringBitmap,
-    /// The documents whose values are not in `fields`, because memory was short: see [`Self::put_within`].
-    /// Every search tests these documents one by one.
+    /// The documents for which `fields` cannot be trusted, because a [`Relisting`] is under way, or has left
+    /// the document out for lack of memory. Every search tests these documents one by one. A deleted document
+    /// stays in this set until its relisting has ended.
     unlisted: RoaringBitmap,
     /// Pairs of a document's [`Document::due_ms`] and the document's number, earliest time first.
     expiries: BTreeSet<(u64, u32)>,
@@ -53,19 +57,6 @@ pub(crate) type Watch = Mutex<RoaringBitmap>;
 
 fn key_table(key: &[u8]) -> usize {
     FixedState::default().hash_one(key) as usize % KEY_TABLES
-}
-
-/// The numbers of the fields whose postings change when `new` replaces `old`.
-fn changed_fields(
-    schema: &Schema,
-    old: Option<&Document>,
-    new: Option<&Document>,
-) -> impl Iterator<Item = usize> {
-    (0..schema.fields.len()).filter(move |number| {
-        let field = &schema.fields[*number];
-        (!field.has(Flag::NoIndex) || field.has(Flag::IndexMissing))
-            && old.zip(new).is_none_or(|(old, new)| !old.has_same_values(new, *number))
-    })
 }
 
 impl Index {
@@ -86,10 +77,10 @@ impl Index {
     /// the candidates that must be tested again against the whole condition: those that have changed, those
     /// whose key or one of whose fields has expired, and those that are not listed in the postings.
     pub fn settle(&self, candidates: &mut RoaringBitmap, watch: &Watch, now_ms: u64) -> RoaringBitmap {
-        let changed = std::mem::take(&mut *watch.lock());
+        let changed = std::mem::take(&mut *watch.lock()) | &self.unlisted;
         *candidates -= &changed;
         debug_assert!(candidates.is_subset(&self.all), "the watch has noted every deletion");
-        let doubtful = (changed & &self.all) | self.due(now_ms) | &self.unlisted;
+        let doubtful = (changed & &self.all) | self.due(now_ms);
         *candidates |= &doubtful;
         doubtful
     }
@@ -105,18 +96,34 @@ impl Index {
         self.put_within(schema, key, new, usize::MAX);
     }
 
-    /// Replaces the document that the index holds for `key`.
-    ///
-    /// Listing the words of a text in the postings can take twenty times as much memory as the text. If a
-    /// document might need more than `posting_bytes_max` for that, it stays unlisted. Searches then
-    /// find the same documents, but take longer.
+    /// Like [`Self::begin_put`] together with its relisting, for an index that no other thread uses. The
+    /// document stays unlisted if its postings might grow by more than `posting_bytes_max`.
     pub fn put_within(
         &mut self,
         schema: &Schema,
         key: &[u8],
-        mut new: Option<Document>,
+        new: Option<Document>,
         posting_bytes_max: usize,
     ) {
+        if let Some(relisting) = self.begin_put(schema, key, new, posting_bytes_max) {
+            let fits = relisting.added_bytes(schema) <= posting_bytes_max;
+            let relisting = if fits { relisting } else { relisting.without_new_postings() };
+            relisting.run(schema, |change| change(self));
+        }
+    }
+
+    /// Replaces the document that the index holds for `key`. Searches see the new document at once.
+    ///
+    /// If the postings to remove and to add might take more than `at_once_bytes_max`, they are left to the
+    /// returned relisting. The caller must run it before the same key is put again.
+    #[must_use]
+    pub fn begin_put(
+        &mut self,
+        schema: &Schema,
+        key: &[u8],
+        mut new: Option<Document>,
+        at_once_bytes_max: usize,
+    ) -> Option<Relisting> {
         self.numbers.resize_with(KEY_TABLES, HashMap::default);
         self.fields.resize_with(schema.fields.len(), Postings::default);
         let numbers = &mut self.numbers[key_table(key)];
@@ -130,44 +137,38 @@ impl Index {
                 self.next_number += 1;
                 self.next_number - 1
             }
-            (None, _) => return,
+            (None, _) => return None,
         };
         if new.is_none() && numbers.remove(key).is_some() && numbers.len() < numbers.capacity() / 8 {
             numbers.shrink_to_fit();
         }
-        self.watches
-            .get_mut()
-            .retain(|watch| watch.upgrade().map(|changed| changed.lock().insert(number)).is_some());
+        self.note_change(number);
         new.iter_mut().for_each(|new| new.number = number);
         let new = new.map(Arc::new);
         let old = self.table.replace(number, new.clone());
-        let was_unlisted = self.unlisted.remove(number);
-        let listed_old = old.as_deref().filter(|_| !was_unlisted);
-        let listed_new = new.as_deref().filter(|new| {
-            let added = changed_fields(schema, listed_old, Some(new)).map(|field| &new.values[field]);
-            posting_bytes_max == usize::MAX
-                || added.map(Postings::bytes_max).sum::<usize>() <= posting_bytes_max
-        });
-        self.unlisted.extend((new.is_some() && listed_new.is_none()).then_some(number));
-        for position in changed_fields(schema, listed_old, listed_new) {
-            let (field, postings) = (&schema.fields[position], &mut self.fields[position]);
-            listed_old.inspect(|old| postings.change(field, number, &old.values[position], false));
-            listed_new.inspect(|new| postings.change(field, number, &new.values[position], true));
-        }
         if let Some(old) = &old {
             old.mark_replaced();
             old.due_ms().inspect(|at_ms| _ = self.expiries.remove(&(*at_ms, number)));
-            (self.words, self.document_bytes) =
-                (self.words - old.words, self.document_bytes - old.memory_bytes());
+            self.words -= old.words;
+            self.document_bytes -= old.memory_bytes();
         }
-        let Some(new) = new else {
+        if let Some(new) = &new {
+            self.all.extend(old.is_none().then_some(number));
+            self.expiries.extend(new.due_ms().map(|at_ms| (at_ms, number)));
+            self.words += new.words;
+            self.document_bytes += new.memory_bytes();
+        } else {
             self.all.remove(number);
-            return;
-        };
-        self.all.extend(old.is_none().then_some(number));
-        self.expiries.extend(new.due_ms().map(|at_ms| (at_ms, number)));
-        (self.words, self.document_bytes) =
-            (self.words + new.words, self.document_bytes + new.memory_bytes());
+        }
+        let was_unlisted = self.unlisted.remove(number);
+        Relisting::new(number, old.filter(|_| !was_unlisted), new).begin(schema, self, at_once_bytes_max)
+    }
+
+    /// Tells the running searches that their candidates may be wrong about this document.
+    fn note_change(&mut self, number: u32) {
+        self.watches
+            .get_mut()
+            .retain(|watch| watch.upgrade().map(|changed| changed.lock().insert(number)).is_some());
     }
 
     /// The documents that have expired, or that have an expired field.

@@ -3,6 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::ops::Range;
 
 use roaring::RoaringBitmap;
 use smallvec::SmallVec;
@@ -187,8 +188,21 @@ impl Postings {
         }
     }
 
-    /// Adds or removes the values of one document.
-    pub fn change(&mut self, field: &Field, number: u32, value: &Value, adds: bool) {
+    /// The length of a value for [`Self::change`]: the bytes of a text, or the items of a list.
+    pub fn length_of(value: &Value) -> usize {
+        match value {
+            Value::Missing => 1,
+            Value::Tags(tags) => tags.len(),
+            Value::Text(text) => text.bytes(),
+            Value::Numbers(numbers) => numbers.len(),
+            Value::Places(places) => places.len(),
+            Value::Vectors(..) => 0,
+        }
+    }
+
+    /// Adds or removes the values of one document that lie in `part`, which is a range within
+    /// [`Self::length_of`].
+    pub fn change(&mut self, field: &Field, number: u32, value: &Value, part: Range<usize>, adds: bool) {
         let mut of_number = |value: f64| {
             if adds {
                 self.numbers.insert((ordered(value), number))
@@ -201,15 +215,15 @@ impl Postings {
             Value::Missing => {
                 usize::from(if adds { self.missing.insert(number) } else { self.missing.remove(number) })
             }
-            Value::Tags(tags) => tags.iter().filter(|tag| self.terms.change(tag, number, adds)).count(),
-            Value::Text(text) => (text.words())
+            Value::Tags(tags) => tags[part].iter().filter(|tag| self.terms.change(tag, number, adds)).count(),
+            Value::Text(text) => (text.words_within(part))
                 .map(|(word, stem)| {
                     usize::from(self.terms.change(word.as_bytes(), number, adds))
                         + usize::from(stem != word && self.stems.change(stem.as_bytes(), number, adds))
                 })
                 .sum(),
-            Value::Numbers(numbers) => numbers.iter().filter(|value| of_number(**value)).count(),
-            Value::Places(places) => places.iter().filter(|place| of_number(place.latitude)).count(),
+            Value::Numbers(numbers) => numbers[part].iter().filter(|value| of_number(**value)).count(),
+            Value::Places(places) => places[part].iter().filter(|place| of_number(place.latitude)).count(),
             Value::Vectors(..) => 0,
         };
         self.entries = if adds { self.entries + changed } else { self.entries - changed };
