@@ -88,7 +88,7 @@ pub(crate) enum Stage {
     Building(PassId),
     Built,
     /// The index is empty and ignores writes, because one transaction or script would have filled the memory
-    /// through it. The builder starts again at its next turn.
+    /// through it, or would have taken too long. The builder starts again at its next turn.
     Suspended,
     /// The index is empty and ignores writes, because its build has run out of memory.
     TooLarge(Shortage),

@@ -25,6 +25,12 @@ const GROWTH_BYTES_MAX: u64 = 32 << 20;
 /// A write waits for the lock of the indexes to reuse fields only if they have this many bytes. Reading
 /// smaller fields again is better, because several writers can do that at the same time.
 const WORTH_WAITING_BYTES: usize = 8 << 10;
+/// A command, transaction or script always updates the oldest this many indexes of each key that it changes.
+/// The other indexes that cover the key are its *further indexes*.
+const FIRST_INDEXES: usize = 8;
+/// Once a command, transaction or script has replaced this many bytes of documents in further indexes, those
+/// indexes are suspended. Otherwise its time would be the product of the numbers of keys and of indexes.
+const FURTHER_BYTES_MAX: usize = 64 << 20;
 
 /// How far the command that made the changes has come.
 #[derive(Clone, Copy)]
@@ -90,6 +96,8 @@ struct Update<'c> {
     read: Read,
     /// The number of indexes that cover the key.
     covering: usize,
+    /// The index is not among the key's [`FIRST_INDEXES`].
+    is_further: bool,
 }
 
 /// The updates for the first keys of a list, and the keys that have not been read yet.
@@ -106,7 +114,8 @@ impl Indexer for Indexes {
 
         // Step 1, without the lock: read the first keys. Usually these are all keys.
         let catalog = self.catalog.load();
-        let mut batch = self.read_batch(&catalog, if new_definitions.is_none() { keys } else { &[] }, None);
+        let early_keys = if new_definitions.is_none() { keys } else { &[] };
+        let mut batch = self.read_batch(&catalog, early_keys, usize::MAX, None);
         let is_plain_write = matches!((phase, &scope), (Phase::Committed, Scope::Keys(_)));
         if is_plain_write && new_definitions.is_none() && batch.updates.is_empty() {
             debug_assert!(batch.unread.is_empty(), "only updates can fill a batch");
@@ -128,16 +137,7 @@ impl Indexer for Indexes {
         // Step 3: change the contents of the indexes.
         let bytes_max = state.provisional_bytes_max.take().unwrap_or(self.index_bytes() + GROWTH_BYTES_MAX);
         let bytes_max = bytes_max.max(self.room_bytes());
-        let mut unfinished = Vec::new();
-        loop {
-            for update in batch.updates {
-                unfinished.extend(self.apply(state, update, lsn, bytes_max));
-            }
-            if batch.unread.is_empty() {
-                break;
-            }
-            batch = self.read_batch(&state.catalog, batch.unread, Some(state));
-        }
+        let unfinished = self.apply_all(state, batch, lsn, bytes_max);
         if let Scope::Everything = scope {
             state.entries.values_mut().for_each(|entry| self.rebuild(entry, &mut state.passes));
             state.prune_passes();
@@ -166,6 +166,12 @@ impl Indexer for Indexes {
 }
 
 impl State {
+    /// The memory of the document that an update replaces, in bytes.
+    fn replaced_bytes(&self, update: &Update<'_>) -> usize {
+        let index = &self.entries[&self.catalog.schemas[update.rank].name].index;
+        index.get(update.key).map_or(0, |document| document.memory_bytes())
+    }
+
     /// Ends a provisional phase. Any index may contain some of its changes, which had no LSN yet.
     fn resolve(&mut self, lsn: Lsn) {
         self.has_uncommitted = false;
@@ -178,12 +184,73 @@ impl State {
 }
 
 impl Indexes {
-    /// Reads keys until their documents take [`PENDING_BYTES_MAX`]. `locked` is the state if this thread
-    /// holds the lock of the indexes.
+    /// Applies a batch, and then reads and applies its unread keys. The work is bounded for each key: see
+    /// [`FURTHER_BYTES_MAX`].
+    fn apply_all(
+        &self,
+        state: &mut State,
+        mut batch: Batch<'_>,
+        lsn: Option<Lsn>,
+        bytes_max: u64,
+    ) -> Vec<UnfinishedPut> {
+        let mut unfinished = Vec::new();
+        let mut further_bytes = 0;
+        let mut indexes_per_key = usize::MAX;
+        loop {
+            for update in batch.updates {
+                if update.is_further {
+                    further_bytes += state.replaced_bytes(&update) + pending_bytes(&update.read);
+                }
+                unfinished.extend(self.apply(state, update, lsn, bytes_max));
+            }
+            if batch.unread.is_empty() {
+                return unfinished;
+            }
+            if further_bytes > FURTHER_BYTES_MAX && indexes_per_key > FIRST_INDEXES {
+                self.suspend_further_indexes(state, batch.unread);
+                indexes_per_key = FIRST_INDEXES;
+            }
+            batch = self.read_batch(&state.catalog, batch.unread, indexes_per_key, Some(state));
+        }
+    }
+
+    /// Suspends each index that is not among the [`FIRST_INDEXES`] of one of these keys. The builder then
+    /// fills these indexes again in short steps.
+    fn suspend_further_indexes(&self, state: &mut State, keys: &[ChangedKey<'_>]) {
+        let State { entries, catalog, passes, .. } = state;
+        let mut is_further = vec![false; catalog.schemas.len()];
+        for changed in keys {
+            catalog
+                .covering(changed.key)
+                .iter()
+                .skip(FIRST_INDEXES)
+                .for_each(|rank| is_further[*rank] = true);
+        }
+        let mut indexes = 0;
+        for (schema, _) in catalog.schemas.iter().zip(is_further).filter(|(_, is_further)| *is_further) {
+            let entry = entries.get_mut(&schema.name).expect("the catalog lists the entries");
+            if entry.stage.follows_writes() {
+                self.clear(entry, Stage::Suspended, passes);
+                indexes += 1;
+            }
+        }
+        if indexes > 0 {
+            tracing::warn!(
+                indexes,
+                "building search indexes again: one write has changed too many keys that more than \
+                 {FIRST_INDEXES} indexes cover. Use smaller transactions, or give each index a PREFIX"
+            );
+        }
+    }
+
+    /// Reads keys until their documents take [`PENDING_BYTES_MAX`]. Each key is read for the oldest
+    /// `indexes_per_key` indexes that cover it. `locked` is the state if this thread holds the lock of the
+    /// indexes.
     fn read_batch<'c>(
         &self,
         catalog: &Catalog,
         mut keys: &'c [ChangedKey<'c>],
+        indexes_per_key: usize,
         locked: Option<&State>,
     ) -> Batch<'c> {
         let mut updates = Vec::new();
@@ -198,7 +265,7 @@ impl Indexes {
             let mut found = value.map(|value| {
                 (StoredKey { key, value, expiry_ms: keyspace.expiry_ms(key) }, Allowance::new(key, value))
             });
-            for &rank in &ranks {
+            for (position, &rank) in ranks.iter().enumerate().take(indexes_per_key) {
                 let schema = &catalog.schemas[rank];
                 let previous_in = |state: &State| {
                     let entry = state.entries.get(&schema.name)?;
@@ -219,7 +286,8 @@ impl Indexes {
                     )
                 });
                 bytes += pending_bytes(&read);
-                updates.push(Update { rank, key, read, covering: ranks.len() });
+                let is_further = position >= FIRST_INDEXES;
+                updates.push(Update { rank, key, read, covering: ranks.len(), is_further });
             }
         }
         Batch { updates, unread: keys }
@@ -233,7 +301,8 @@ impl Indexes {
         lsn: Option<Lsn>,
         bytes_max: u64,
     ) -> Option<UnfinishedPut> {
-        let (State { entries, catalog, passes, .. }, Update { rank, key, read, covering }) = (state, update);
+        let State { entries, catalog, passes, .. } = state;
+        let Update { rank, key, read, covering, .. } = update;
         let entry = entries.get_mut(&catalog.schemas[rank].name).expect("the catalog lists the entries");
         debug_assert!(Arc::ptr_eq(&entry.schema, &catalog.schemas[rank]));
         if let Stage::TooLarge(shortage) = &mut entry.stage {

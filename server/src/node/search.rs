@@ -468,6 +468,33 @@ mod tests {
     }
 
     #[test]
+    fn a_write_of_many_keys_leaves_all_but_their_first_eight_indexes_to_the_builder() {
+        const INDEXES: usize = 100;
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        // A long sortable tag makes a large document, and takes little time to index.
+        for number in 0..INDEXES {
+            client.call(&format!("FT.CREATE {number:03} PREFIX 1 key SCHEMA kind TAG SORTABLE"));
+        }
+        client.call("FT.CREATE other PREFIX 1 other SCHEMA kind TAG");
+        client.call("HSET other kind tea");
+        let build = || while test.node.tend_indexes(&mut Default::default(), 1000) {};
+        let documents =
+            || Vec::from_iter(test.node.search.indexes.statuses().iter().map(|status| status.documents));
+        for (keys, in_further_indexes) in [(20, 20), (200, 0)] {
+            build();
+            client.call("MULTI");
+            for key in 0..keys {
+                client.call(&format!("HSET key{key} kind {}", "t".repeat(5000)));
+            }
+            client.call("EXEC");
+            assert_eq!(documents(), [&[keys; 8][..], &[in_further_indexes; INDEXES - 8], &[1]].concat());
+        }
+        build();
+        assert_eq!(documents(), [&[200; INDEXES][..], &[1]].concat());
+    }
+
+    #[test]
     fn a_search_that_waits_for_an_index_of_long_texts_reads_only_a_few_of_them_on_its_worker() {
         let test = TestNode::standalone();
         let mut client = test.client();
