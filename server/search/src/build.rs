@@ -221,7 +221,7 @@ impl Indexes {
         }
         let outcome = if state.passes.version == walk.version { Ok(()) } else { Err(Outdated) };
         drop(lock);
-        unfinished.into_iter().for_each(|put| self.finish_put(put));
+        unfinished.into_iter().for_each(|put| self.finish_put(put, None));
         outcome
     }
 

@@ -212,6 +212,13 @@ pub(crate) struct UnfinishedPut {
     relisting: Relisting,
 }
 
+impl UnfinishedPut {
+    /// The memory of the documents that this keeps alive, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.relisting.document_bytes()
+    }
+}
+
 impl Entry {
     fn new(schema: Schema, passes: &mut Passes) -> Self {
         Self {
@@ -311,9 +318,10 @@ impl Indexes {
         Some(UnfinishedPut { schema: schema.clone(), generation: *generation, covering, relisting })
     }
 
-    /// Updates the postings that [`Self::put`] has left, and takes the lock of the indexes for each short
-    /// step. The key's slot must still be locked, so that no other version of the key is put meanwhile.
-    pub(crate) fn finish_put(&self, put: UnfinishedPut) {
+    /// Updates the postings that [`Self::put`] has left. The key's slot must still be locked, so that no
+    /// other version of the key is put meanwhile. `locked` is the state if this thread holds the lock of the
+    /// indexes. Otherwise the lock is taken for each short step.
+    pub(crate) fn finish_put(&self, put: UnfinishedPut, mut locked: Option<&mut State>) {
         let UnfinishedPut { schema, generation, covering, relisting } = put;
         let added_bytes = relisting.added_bytes(&schema) as u64;
         let reservation = self.reserved_bytes.try_update(Relaxed, Relaxed, |reserved_bytes| {
@@ -325,9 +333,13 @@ impl Indexes {
         });
         let relisting = if reservation.is_ok() { relisting } else { relisting.without_new_postings() };
         relisting.run(&schema, |change| {
-            let mut state = self.state.write();
-            if let Some(entry) = state.entries.get_mut(&schema.name).filter(|it| it.generation == generation)
-            {
+            let mut lock = None;
+            let state = match &mut locked {
+                Some(state) => &mut **state,
+                None => &mut **lock.insert(self.state.write()),
+            };
+            let entry = state.entries.get_mut(&schema.name);
+            if let Some(entry) = entry.filter(|entry| entry.generation == generation) {
                 self.change_index(&mut entry.index, change);
             }
         });

@@ -25,6 +25,9 @@ const GROWTH_BYTES_MAX: u64 = 32 << 20;
 /// A write waits for the lock of the indexes to reuse fields only if they have this many bytes. Reading
 /// smaller fields again is better, because several writers can do that at the same time.
 const WORTH_WAITING_BYTES: usize = 8 << 10;
+/// A write leaves the postings of this many bytes of documents until it has released the lock of the indexes.
+/// That needs a limit, because the replaced documents stay in memory meanwhile, and are no longer counted.
+const UNFINISHED_BYTES_MAX: usize = 16 << 20;
 /// A command, transaction or script always updates the oldest this many indexes of each key that it changes.
 /// The other indexes that cover the key are its *further indexes*.
 const FIRST_INDEXES: usize = 8;
@@ -156,7 +159,7 @@ impl Indexer for Indexes {
         drop(lock);
 
         // Step 5, beside searches and other writes: update the postings of large documents.
-        unfinished.into_iter().for_each(|put| self.finish_put(put));
+        unfinished.into_iter().for_each(|put| self.finish_put(put, None));
         has_indexes
     }
 
@@ -194,6 +197,7 @@ impl Indexes {
         bytes_max: u64,
     ) -> Vec<UnfinishedPut> {
         let mut unfinished = Vec::new();
+        let mut unfinished_bytes = 0;
         let mut further_bytes = 0;
         let mut indexes_per_key = usize::MAX;
         loop {
@@ -201,7 +205,14 @@ impl Indexes {
                 if update.is_further {
                     further_bytes += state.replaced_bytes(&update) + pending_bytes(&update.read);
                 }
-                unfinished.extend(self.apply(state, update, lsn, bytes_max));
+                if let Some(put) = self.apply(state, update, lsn, bytes_max) {
+                    if unfinished_bytes < UNFINISHED_BYTES_MAX {
+                        unfinished_bytes += put.memory_bytes();
+                        unfinished.push(put);
+                    } else {
+                        self.finish_put(put, Some(state));
+                    }
+                }
             }
             if batch.unread.is_empty() {
                 return unfinished;

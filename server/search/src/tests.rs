@@ -180,7 +180,7 @@ fn the_postings_of_a_long_text_are_added_after_the_lock_of_the_indexes_was_relea
             indexes.rebuild(entry, passes);
         }
         drop(lock);
-        indexes.finish_put(unfinished);
+        indexes.finish_put(unfinished, None);
         let index = &indexes.state.read().entries["index"].index;
         assert_eq!(index.terms_and_entries().0, if is_cleared_meanwhile { 0 } else { WORDS });
         assert_eq!(indexes.index_bytes(), index.memory_bytes() as u64);

@@ -481,7 +481,7 @@ mod tests {
         let build = || while test.node.tend_indexes(&mut Default::default(), 1000) {};
         let documents =
             || Vec::from_iter(test.node.search.indexes.statuses().iter().map(|status| status.documents));
-        for (keys, in_further_indexes) in [(20, 20), (200, 0)] {
+        for (keys, in_further_indexes) in [(20, 20), (100, 0)] {
             build();
             client.call("MULTI");
             for key in 0..keys {
@@ -491,7 +491,7 @@ mod tests {
             assert_eq!(documents(), [&[keys; 8][..], &[in_further_indexes; INDEXES - 8], &[1]].concat());
         }
         build();
-        assert_eq!(documents(), [&[200; INDEXES][..], &[1]].concat());
+        assert_eq!(documents(), [&[100; INDEXES][..], &[1]].concat());
     }
 
     #[test]

@@ -77,6 +77,11 @@ impl Relisting {
         changes.iter().filter(|change| change.adds).map(|change| Postings::bytes_max(change.value)).sum()
     }
 
+    /// The memory of both versions of the document, in bytes.
+    pub fn document_bytes(&self) -> usize {
+        self.old.iter().chain(&self.new).map(|document| document.memory_bytes()).sum()
+    }
+
     /// Only removes the old postings, to save memory. Searches then find the same documents, but take longer.
     pub fn without_new_postings(self) -> Self {
         Self { stays_unlisted: self.new.is_some(), new: None, ..self }
