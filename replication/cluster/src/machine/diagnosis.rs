@@ -17,7 +17,7 @@
 //!
 //! Echoes count as evidence only against a shard's only replica. If several replicas are late at once, the
 //! master is the likely cause, regardless of its echoes. A master drops its last replica only after an echo
-//! has succeeded, unless `last-replica-wait` is 0 or all voters that could answer an echo are marked FAIL.
+//! has succeeded, unless `last-replica-wait` is 0 or the cluster has no voter on a third machine.
 //! This holds for every kind of blame, and also when the replica shuts down cleanly. `retreat.rs` describes
 //! what a master does when the fault is its own.
 //!
@@ -293,24 +293,34 @@ impl Cluster {
     /// dropped replica could never catch up again.
     pub(super) fn is_link_fit_to_go_alone(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
         let is_waived = !self.settings.needs_evidence || self.settings.last_replica_wait_ms == 0;
-        let mut partners = self.best_echo_voters();
-        if is_waived || partners.is_empty() || self.diagnosis.echoes.has_one_got_through(now_ms) {
+        if is_waived || self.echo_voters().is_empty() || self.diagnosis.echoes.has_one_got_through(now_ms) {
             return true;
         }
         if self.diagnosis.echoes.is_due(now_ms, true) {
             // A replica that is shutting down cleanly can also confirm that the link works. So an unhealthy
             // third machine does not delay a restart.
-            partners.extend(
-                self.healthy_replicas().filter(|replica| self.zone_of(*replica) != self.zone_of(self.me)),
-            );
+            let is_elsewhere = |node: &NodeId| self.zone_of(*node) != self.zone_of(self.me);
+            let mut partners = self.healthy_echo_voters();
+            partners.extend(self.healthy_replicas().filter(is_elsewhere));
+            // A FAIL of the third machine does not waive the test. The mark may be outdated, because this
+            // node's own machine keeps a restarted voter from connecting.
+            if partners.is_empty() {
+                partners.extend(self.healthy_voters_elsewhere());
+            }
             // Echoes to suspected voters are probably lost, which would count against this node's link.
-            let is_healthy = |node: &NodeId| self.table.health(*node) == Health::Fine;
-            if partners.iter().any(is_healthy) {
-                partners.retain(is_healthy);
+            if partners.is_empty() {
+                partners = self.best_echo_voters();
             }
             self.send_echo(now_ms, &partners, out);
         }
         false
+    }
+
+    /// The voters on other machines than this node's that it does not suspect.
+    pub(super) fn healthy_voters_elsewhere(&self) -> impl Iterator<Item = NodeId> {
+        self.registry.other_voters(self.me).filter(|voter| {
+            self.table.health(*voter) == Health::Fine && self.zone_of(*voter) != self.zone_of(self.me)
+        })
     }
 
     /// The replicas of this node's shard that it does not suspect.

@@ -405,6 +405,17 @@ fn a_master_whose_firewall_rejects_its_echoes_does_not_let_its_last_replica_leav
 }
 
 #[test]
+fn a_failed_third_machine_does_not_waive_the_test_before_the_last_replica_leaves() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    [3, 5].into_iter().for_each(|n| w.kill(n));
+    w.run(3 * TIMEOUT_MS);
+    break_link_of_master(&mut w);
+    assert!(!is_alone_after_leave(&mut w));
+    w.nodes.get_mut(&node_id(1)).unwrap().loses_large_packets = false;
+    assert!(is_alone_after_leave(&mut w));
+}
+
+#[test]
 fn a_voter_that_has_just_stopped_does_not_keep_the_last_replica_from_leaving() {
     for stopped in [3, 5] {
         let mut w = on_three_machines(1, FormatLevel::ECHOES);
