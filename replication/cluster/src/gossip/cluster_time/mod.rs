@@ -4,7 +4,7 @@
 //! ahead of this machine's uptime. An offset stays valid when this machine's own clock jumps, and while the
 //! other node is unreachable. So there are still three clocks to choose from after a failover.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use holdfast_ids::{ClusterId, NodeId};
@@ -73,7 +73,8 @@ pub struct ClusterTime {
     registry_version: u64,
     /// The members that have answered a ping. Any of them may become a voter.
     members: BTreeMap<NodeId, Offsets>,
-    /// The median of the voters' clocks, while at least three of them are known.
+    /// The median of the voters' clocks, while at least three of them are known. If the voters are on two
+    /// machines, it is the time that this node uses. Other nodes learn this value from pongs.
     median_ms: Option<i64>,
     offset_ms: Option<i64>,
     startup: Startup,
@@ -167,8 +168,24 @@ impl ClusterTime {
         // A voter that has run for longer may still know the clock of a voter that is away now.
         let reported_ms = || median(answers().filter_map(|offsets| offsets.median_ms).collect());
         let confirmed_ms = (all_agree && clocks().count() >= registry.majority()).then_some(own.offset_ms());
-        let offset_ms = median_ms.or_else(reported_ms).or(confirmed_ms).or(self.offset_ms);
-        self.median_ms = median_ms;
+        let zone_of = |voter: &NodeId| registry.nodes.get(voter).map(|record| &record.zone);
+        let offset_ms;
+        if BTreeSet::from_iter(registry.voters.iter().filter_map(zone_of)).len() == 2 {
+            // Two machines have only two clocks, for example while the third machine is being replaced. The
+            // machine with more voters must not outvote the other one. So the time follows the clocks only
+            // while both agree, and otherwise stays as it was.
+            let known = registry
+                .voters
+                .iter()
+                .filter(|voter| of_voter(voter).is_some_and(|it| it.machine_ms.is_some()));
+            let are_both_known = BTreeSet::from_iter(known.filter_map(zone_of)).len() == 2;
+            let agreed_ms = (are_both_known && all_agree).then_some(own.offset_ms());
+            offset_ms = agreed_ms.or(self.offset_ms).or_else(reported_ms).or(median_ms).or(confirmed_ms);
+            self.median_ms = offset_ms;
+        } else {
+            offset_ms = median_ms.or_else(reported_ms).or(confirmed_ms).or(self.offset_ms);
+            self.median_ms = median_ms;
+        }
         self.offset_ms = offset_ms;
 
         self.startup = match self.startup {

@@ -120,6 +120,26 @@ fn a_machine_with_several_voters_counts_once() {
 }
 
 #[test]
+fn the_voters_of_one_machine_do_not_outvote_the_only_other_machine() {
+    // This node and node 2 share the wrong clock. Machine c is then removed, to be replaced.
+    let mut node = Node::started(&["a", "a", "b", "c"], DAY_MS);
+    [(2, DAY_MS), (3, 0), (4, 0)].into_iter().for_each(|(from, error_ms)| node.hear(from, error_ms));
+    node.registry.voters.remove(&node_id(4));
+    node.pass(100, DAY_MS);
+    assert_eq!((node.error_ms(), node.time.own_error_ms()), (Some(0), Some(DAY_MS)));
+
+    let mut restarted = Node::started(&["a", "a", "b"], DAY_MS);
+    restarted.uptime_ms = node.uptime_ms;
+    restarted.pass(0, DAY_MS);
+    restarted.receive(2, node.reading(DAY_MS), node.time.for_pong(0).unwrap().median_ms, 0);
+    restarted.hear(3, 0);
+    assert_eq!(restarted.error_ms(), Some(0), "a node that has run for longer knows the time");
+
+    node.hear(3, DAY_MS);
+    assert_eq!(node.error_ms(), Some(DAY_MS), "two clocks that agree decide");
+}
+
+#[test]
 fn a_node_that_starts_with_a_wrong_clock_waits_for_a_third_clock_but_not_for_ever() {
     let in_doubt = || {
         let mut node = one_of_three(DAY_MS);
