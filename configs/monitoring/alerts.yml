@@ -177,7 +177,7 @@ groups:
           summary: "{{ $labels.instance }} has no replica in sync: new writes have only one copy"
           runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastmasteralone
       - alert: HoldfastMasterSlow
-        expr: holdfast_slow_writes_ratio{cause=~"own_process|own_link"} > 0
+        expr: holdfast_slow_writes_ratio{cause=~"own_process|own_link|new_connections"} > 0
         for: 1m
         labels: {severity: warning}
         annotations:

@@ -54,8 +54,8 @@ const TAKE_OVER_AGAIN_MS: u64 = 3000;
 #[derive(Clone, Default)]
 pub struct LeaderWatch {
     last: Arc<Mutex<LastLeader>>,
-    /// Most voters do not answer this node.
-    is_cut_off: Arc<AtomicBool>,
+    /// The cluster core has found that this node is unfit to lead, for example because it is cut off.
+    must_not_lead: Arc<AtomicBool>,
     wants_lead: Arc<AtomicBool>,
     /// Until this time, this leader expects another member to take over.
     gives_way_until_ms: Arc<AtomicU64>,
@@ -102,9 +102,9 @@ impl LeaderWatch {
         }
     }
 
-    /// Notes whether most voters do not answer this node's gossip.
-    pub fn set_cut_off(&self, is_cut_off: bool) {
-        self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
+    /// Notes whether this node is unfit to lead, for example because most voters do not answer its gossip.
+    pub fn set_must_not_lead(&self, must_not_lead: bool) {
+        self.must_not_lead.store(must_not_lead, Ordering::Relaxed);
     }
 
     /// Notes whether this node should take over from a living leader.
@@ -124,7 +124,7 @@ impl LeaderWatch {
 
     /// Whether this node may lead.
     pub fn may_lead(&self) -> bool {
-        !self.is_cut_off.load(Ordering::Relaxed)
+        !self.must_not_lead.load(Ordering::Relaxed)
     }
 
     /// Notes that this node has voted for a candidate.

@@ -254,12 +254,12 @@ impl MetadataGroup {
         }
     }
 
-    /// Notes whether most voters do not answer this node's gossip. In that case this node neither leads the
-    /// group nor stands for election, because its messages may still reach the other nodes while it receives
-    /// nothing.
-    pub fn set_cut_off(&self, is_cut_off: bool) {
+    /// Notes whether this node is unfit to lead, for example because most voters do not answer its gossip.
+    /// The node then neither leads the group nor stands for election, because its messages may still reach
+    /// the other nodes while it receives nothing.
+    pub fn set_must_not_lead(&self, must_not_lead: bool) {
         if let Some(run) = self.run() {
-            run.leader_watch.set_cut_off(is_cut_off);
+            run.leader_watch.set_must_not_lead(must_not_lead);
         }
     }
 

@@ -125,6 +125,7 @@ pub fn culprit_name(culprit: Culprit) -> &'static str {
         Culprit::OwnProcess => "own_process",
         Culprit::OwnDisk => "own_disk",
         Culprit::OwnLink => "own_link",
+        Culprit::NewConnections => "new_connections",
         Culprit::PathToVoters => "path_to_voters",
         Culprit::FullLink => "full_link",
         Culprit::Backlog => "backlog",
@@ -147,6 +148,7 @@ pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
         Culprit::OwnProcess => "this master's process is stalled".to_owned(),
         Culprit::OwnDisk => "this master's disk is stalled".to_owned(),
         Culprit::OwnLink => "its own network loses or delays large packets".to_owned(),
+        Culprit::NewConnections => "this node cannot open or accept new connections".to_owned(),
         Culprit::PathToVoters => {
             "no replica answers, and large packets do not pass between this master and the other voters"
                 .to_owned()

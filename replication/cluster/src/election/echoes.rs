@@ -85,6 +85,13 @@ pub struct Echo {
 }
 
 impl Echo {
+    /// An echo without data, which tests only that both nodes can connect to each other. It may take
+    /// `within_ms`, besides the time for its round trips.
+    pub fn connection_test(to: NodeId, within_ms: u64, usual_round_trip_ms: u64) -> Self {
+        let timeout_ms = within_ms + ROUND_TRIPS * usual_round_trip_ms;
+        Self { to, timeout_ms, purpose: EchoPurpose::OwnLink, fetches: 0, pass_ms: timeout_ms, accept_ms: 0 }
+    }
+
     /// Gives a replica time to test its path to a voter that is up to `round_trip_ms` away. A replica without
     /// a replication stream does that before it accepts an echo.
     #[must_use]

@@ -23,6 +23,8 @@ pub enum Culprit {
     OwnDisk,
     /// The master's link loses or delays large messages.
     OwnLink,
+    /// The master's machine cannot open or accept new connections.
+    NewConnections,
     /// No replica answers, and large messages do not pass between the master and the voters on other
     /// machines. The fault may be on either side.
     PathToVoters,
@@ -50,6 +52,9 @@ impl Culprit {
                 "check which other programs use this machine's disk, and whether its provider throttles it"
             }
             Self::OwnLink => "check this machine's network for packet loss, delay and a wrong MTU",
+            Self::NewConnections => {
+                "check this machine's firewall, its connection-tracking table and the node's limit of open files"
+            }
             Self::PathToVoters => {
                 "check the network of this machine and of the other voters, and start the replica if it is \
                  stopped. To continue with one copy of the data instead: CONFIG SET last-replica-wait 0"
@@ -155,6 +160,13 @@ pub enum Event {
         /// The replica that is to take over.
         to: NodeId,
     },
+    /// Two other machines cannot connect with this node, and no machine can.
+    NewConnectionsFail,
+    /// A new connection has worked, after [`Self::NewConnectionsFail`].
+    NewConnectionsWork,
+    /// This node is a master that can neither commit writes nor propose an election. It stops its gossip, so
+    /// that the voters replace it.
+    FallsSilent,
     /// `cluster-rebalance-masters`: this node, the metadata leader, asks for the handover of a shard to
     /// another machine.
     RebalanceHandover {
@@ -262,6 +274,8 @@ impl Event {
             | Self::CannotWriteLog { .. }
             | Self::HandsOverWhenSlow { .. }
             | Self::StepsDown { .. }
+            | Self::NewConnectionsFail
+            | Self::FallsSilent
             | Self::MeetFailed { .. }
             | Self::HandoverFailed { .. }
             | Self::ForgottenWhileAway
@@ -341,6 +355,17 @@ impl fmt::Display for Event {
                 "Stepping down as the master of shard {shard} in favour of {to}: this node's log does not \
                  reach the replicas in time, although the replicas are healthy. Check this machine's \
                  network (packet loss, MTU), disk and processor"
+            ),
+            Self::NewConnectionsFail => write!(
+                f,
+                "Giving up the roles of master and of metadata leader: this node cannot open or accept new \
+                 connections to two other machines. What to do: {}",
+                Culprit::NewConnections.remedy()
+            ),
+            Self::NewConnectionsWork => f.write_str("This node can open and accept connections again"),
+            Self::FallsSilent => f.write_str(
+                "Stopping gossip, so that the voters replace this master: it can commit no writes, and it \
+                 cannot open the connection with which it would ask for an election",
             ),
             Self::RebalanceHandover { shard, to } => write!(
                 f,

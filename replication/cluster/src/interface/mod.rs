@@ -278,9 +278,9 @@ pub struct Outputs {
     pub lease_until_ms: u64,
     /// Until when this node may treat the ACL users in its registry as current, by the driver's clock.
     pub users_known_until_ms: u64,
-    /// Most voters do not answer this node. It should not lead the metadata group then, because it would
-    /// notice no failure.
-    pub is_cut_off: bool,
+    /// This node must not lead the metadata group. Either most voters do not answer it, so it would notice no
+    /// failure, or other nodes cannot connect to it, so no proposal would reach it.
+    pub must_not_lead: bool,
     /// This node should take over as the leader of the metadata group.
     pub wants_lead: bool,
     /// The latest time for the next [`Input::Tick`].

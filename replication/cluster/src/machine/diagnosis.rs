@@ -169,7 +169,7 @@ impl Cluster {
         self.positions_if_healthy(now_ms, master)?.link.detour_round_trip_ms
     }
 
-    fn usual_round_trip_ms(&self, node: NodeId) -> u64 {
+    pub(super) fn usual_round_trip_ms(&self, node: NodeId) -> u64 {
         self.table.get(node).and_then(|peer| peer.round_trip.ms()).unwrap_or(0)
     }
 
@@ -542,11 +542,16 @@ impl Cluster {
 
     /// Whether this node would be a poor master, because it stalls often or its link has been faulty.
     pub(super) fn is_poor_master(&self, now_ms: u64) -> bool {
-        self.stalls.are_frequent(now_ms) || self.diagnosis.echoes.is_distrusted(now_ms)
+        self.stalls.are_frequent(now_ms)
+            || self.diagnosis.echoes.is_distrusted(now_ms)
+            || self.new_connections.do_fail
     }
 
     /// The part of this node, if any, that is so slow that the node should not be master.
     pub(super) fn own_fault(&self, now_ms: u64) -> Option<Culprit> {
+        if self.new_connections.do_fail {
+            return Some(Culprit::NewConnections);
+        }
         if self.stalls.are_sickness(now_ms) {
             return Some(if self.stalls.are_of_disk(now_ms) {
                 Culprit::OwnDisk
@@ -567,7 +572,10 @@ impl Cluster {
     pub fn slow_writes(&self, now_ms: u64) -> Option<SlowWrites> {
         let (shard, own) = self.registry.shard_of(self.me)?;
         let is_awaited = own.write_ack == WriteAck::InSync && own.in_sync.contains(&self.me);
-        if !self.registry.serves_slots(own.master) || own.master != self.me && !is_awaited {
+        let holds_no_writes_up =
+            !self.registry.serves_slots(own.master) || own.master != self.me && !is_awaited;
+        // Without new connections, even a witness would hold the next failover up.
+        if holds_no_writes_up && !self.new_connections.do_fail {
             return None;
         }
         let Diagnosis { delays, echoes, link_load, .. } = &self.diagnosis;

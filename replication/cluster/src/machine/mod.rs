@@ -52,6 +52,7 @@ mod on_registry;
 mod own_record;
 mod own_shard;
 mod diagnosis;
+mod new_connections;
 mod retreat;
 mod on_message;
 
@@ -152,6 +153,7 @@ pub struct Cluster {
     ticked_ms: Option<u64>,
     stalls: Stalls,
     diagnosis: Diagnosis,
+    new_connections: under_way::NewConnections,
     retreat_attempts: RetreatAttempts,
     sent: MessageCounts,
     received: MessageCounts,
@@ -233,6 +235,7 @@ impl Cluster {
             ticked_ms: None,
             stalls: Stalls::default(),
             diagnosis: Diagnosis::default(),
+            new_connections: Default::default(),
             retreat_attempts: RetreatAttempts::default(),
             sent: MessageCounts::default(),
             received: MessageCounts::default(),
@@ -328,11 +331,13 @@ impl Cluster {
         self.step_users(now_ms, &mut out);
         out.lease_until_ms = self.lease_until_ms(now_ms);
         out.time_offset_ms = self.time.offset_ms();
-        out.is_cut_off = self.is_cut_off(now_ms);
+        out.must_not_lead = self.is_cut_off(now_ms) || self.new_connections.do_fail;
         out.wants_lead = self.wants_lead(now_ms);
         if self.is_copy {
             out.propose.clear();
             out.reconnect.clear();
+        }
+        if self.is_copy || self.is_silent(now_ms) {
             out.send.clear();
         }
         out
@@ -431,6 +436,7 @@ impl Cluster {
         self.report_withheld_leases(now_ms, out);
         self.pass_on_reports(now_ms, out);
         self.do_leader_duties(now_ms, out);
+        self.test_new_connections(now_ms, out);
         self.retreat_if_sick(now_ms, out);
         self.watch_leader(now_ms);
         self.migrate_replica(now_ms, out);

@@ -76,6 +76,8 @@ impl Cluster {
             self.keep_in_sync_set(now_ms, out);
         } else if self.diagnosis.replica_echo_job.take_if(is_this).is_some() {
             self.on_replica_echo_done(now_ms, &done);
+        } else if self.new_connections.job.take_if(is_this).is_some() {
+            self.on_connection_test_done(now_ms, &done, out);
         } else if self.membership.question.take_if(is_this).is_some() {
             self.on_forgotten(done == Done::Forgotten(true), out);
         } else if self.closed_slots.is_closing_to_join(job) {

@@ -152,7 +152,7 @@ impl Cluster {
         nodes.filter_map(|node| Some(self.registry.nodes.get(node)?.address.shown())).collect()
     }
 
-    fn cannot_write(&self) -> bool {
+    pub(super) fn cannot_write(&self) -> bool {
         self.positions.is_some_and(|at| !at.can_write)
     }
 
@@ -244,6 +244,8 @@ impl Cluster {
     pub(super) fn my_positions(&self, now_ms: u64) -> Option<LogReport> {
         let mut positions = self.positions?;
         positions.can_write &= !self.is_cut_off(now_ms);
+        // As a master without new connections, this node could never get a replica into its in-sync set.
+        positions.can_write &= !self.new_connections.do_fail || self.registry.serves_slots(self.me);
         positions.stalls = self.is_poor_master(now_ms);
         let link = self.link_report(now_ms);
         positions.link = LinkReport { is_full: link.is_full || positions.link.is_full, ..link };

@@ -3,6 +3,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use holdfast_ids::NodeId;
 
@@ -146,6 +147,26 @@ pub struct Diagnosis {
     pub was_replica_often_slow: bool,
     /// The metadata leader, if the leader is on an unhealthy machine and this node should take over from it.
     pub relieves_leader: Option<NodeId>,
+}
+
+/// The tests of whether this node can open and accept connections.
+#[derive(Clone, Default, Debug)]
+pub struct NewConnections {
+    /// The driver's job for the running test.
+    pub job: Option<Job>,
+    /// The other node of the latest test.
+    pub partner: Option<NodeId>,
+    /// The earliest time for the next test.
+    pub next_test_ms: u64,
+    /// The nodes whose tests have failed since the last test that passed, each with the times of its first
+    /// and of its latest failure.
+    pub failed: BTreeMap<NodeId, Range<u64>>,
+    /// New connections fail, and this node's machine is the cause.
+    pub do_fail: bool,
+    /// When this node last had a lease, or needed none.
+    pub leased_ms: u64,
+    /// Until this time, the node sends no gossip.
+    pub silent_until_ms: Option<u64>,
 }
 
 /// What a node remembers about automatic joins, its own and those of others.

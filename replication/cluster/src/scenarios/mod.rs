@@ -56,6 +56,8 @@ mod one_master;
 mod gray_failures;
 /// A master finds out whose fault its slow writes are, and a sick one gives up its shard.
 mod sick_machines;
+/// A machine keeps its old connections, but cannot open or accept new ones.
+mod new_connections;
 mod traffic_limits;
 /// When a node is suspected, when it counts as failed, and how that ends.
 mod suspicions;

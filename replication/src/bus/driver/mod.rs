@@ -435,12 +435,12 @@ impl Driver {
             answers,
             lease_until_ms,
             users_known_until_ms,
-            is_cut_off,
+            must_not_lead,
             wants_lead,
             wake_at_ms,
         } = out;
         platform::set_cluster_offset_ms(time_offset_ms.filter(|_| !sabotage::is_on(Switch::OwnClockTrusted)));
-        self.group.set_cut_off(is_cut_off);
+        self.group.set_must_not_lead(must_not_lead);
         self.group.set_wants_lead(wants_lead);
         self.next_tick_ms = self.next_tick_ms.min(wake_at_ms);
         self.status.set_lease_until(lease_until_ms);

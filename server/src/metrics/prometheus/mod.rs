@@ -370,6 +370,7 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
         Culprit::OwnProcess,
         Culprit::OwnDisk,
         Culprit::OwnLink,
+        Culprit::NewConnections,
         Culprit::PathToVoters,
         Culprit::FullLink,
         Culprit::Backlog,

@@ -84,6 +84,12 @@ impl World {
                 let answers = self.is_up(other) && self.connected(id, other);
                 Done::Probed(answers.then(|| Incarnation(self.nodes[&other].incarnation)))
             }
+            Work::Echo(echo) if echo.fetches == 0 => {
+                let passes = self.is_up(echo.to)
+                    && self.connected(id, echo.to)
+                    && [id, echo.to].iter().all(|end| !self.nodes[end].has_no_new_connections);
+                Done::Echoed(if passes { EchoOutcome::Answered } else { EchoOutcome::Lost })
+            }
             Work::Echo(echo)
                 if self.nodes[&id].refuses_connections || self.nodes[&echo.to].cannot_connect_back =>
             {
@@ -99,6 +105,7 @@ impl World {
                 let passes = *fetches_left > 0
                     && self.is_up(echo.to)
                     && self.connected(id, echo.to)
+                    && !self.nodes[&id].has_no_new_connections
                     && !self.nodes[&id].loses_large_packets
                     && !self.nodes[&echo.to].loses_large_packets
                     && (echo.fetches == 1

@@ -59,6 +59,11 @@ pub struct Node {
     pub reconnects: u32,
     /// As a replica, it answers its master's echoes, but cannot connect to its master.
     pub cannot_connect_back: bool,
+    /// It keeps its old connections, but cannot open or accept new ones. So its proposals are lost unless it
+    /// is the leader, and all other proposals are lost if it is the leader.
+    pub has_no_new_connections: bool,
+    /// Its core says that it must not lead the metadata group.
+    refuses_lead: bool,
     /// It reports that its replies fill its link.
     pub fills_link: bool,
     /// It reports that it is still building its search indexes.
@@ -82,7 +87,7 @@ pub struct Node {
     /// What its core last told its log stream about the replicas.
     pub verdicts: Verdicts,
     /// Its log accepts no records.
-    disk_is_full: bool,
+    pub disk_is_full: bool,
     stream_up_ms: u64,
     frozen: bool,
     next_tick_ms: u64,
@@ -230,6 +235,8 @@ impl World {
             loses_echoes_to_replica: false,
             reconnects: 0,
             cannot_connect_back: false,
+            has_no_new_connections: false,
+            refuses_lead: false,
             fills_link: false,
             restores_indexes: false,
             loses_long_echoes: false,
@@ -342,6 +349,7 @@ impl World {
         }
         let out = core.step(now_ms, input);
         node.next_tick_ms = node.next_tick_ms.min(out.wake_at_ms);
+        node.refuses_lead = out.must_not_lead;
         self.answers.extend(out.answers.into_iter().map(|(_, answer)| answer.map(drop)));
         self.events.extend(out.events.into_iter().map(|event| (now_ms, id, event)));
         for action in out.actions {
@@ -359,7 +367,10 @@ impl World {
 
     fn can_propose(&self, id: NodeId) -> bool {
         let group = self.nodes[&id].group;
-        let is_reached = |leader| self.reaches_leader(id, leader) && self.can_commit(leader, group);
+        let can_connect =
+            |leader| id == leader || [id, leader].iter().all(|end| !self.nodes[end].has_no_new_connections);
+        let is_reached =
+            |leader| can_connect(leader) && self.reaches_leader(id, leader) && self.can_commit(leader, group);
         self.loses_proposals_of != Some(id) && self.groups[&group].leader.is_some_and(is_reached)
     }
 

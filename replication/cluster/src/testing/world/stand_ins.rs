@@ -49,6 +49,7 @@ impl World {
                     && self.is_up(id)
                     && self.nodes[&id].group == group
                     && self.can_commit(id, group)
+                    && !(self.nodes[&id].has_no_new_connections && self.nodes[&id].refuses_lead)
             };
             let leader = self.groups[&group].leader;
             if leader.is_some_and(leads) {
