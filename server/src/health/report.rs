@@ -100,6 +100,17 @@ pub struct Node {
 }
 
 impl Node {
+    /// Whether the node's vote would count in an election now. A node that answers the operator may still be
+    /// cut off from the other voters.
+    pub fn has_working_vote(&self) -> bool {
+        let is_cut_off = match &self.state {
+            NodeState::Down(reason) => reason.is_one_of(&[holdfast_ids::Cause::Minority]),
+            NodeState::UnheardByVoters | NodeState::SecretDiffers => true,
+            _ => false,
+        };
+        self.votes && self.is_alive && !self.is_unchecked && !self.cannot_vote && !is_cut_off
+    }
+
     /// The node's `min-replicas-to-write`, if it has reported its settings. As in Redis,
     /// `min-replicas-max-lag 0` switches that requirement off.
     pub fn required_replicas(&self) -> Option<usize> {

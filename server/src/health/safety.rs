@@ -42,9 +42,7 @@ pub fn machines_that_may_fail(nodes: &[Node], shards: &[Shard]) -> usize {
     let by_copies = shards.iter().filter_map(by_minimum).fold(by_copies, usize::min);
     let voters = nodes.iter().filter(|node| node.votes).count();
     let mut living: BTreeMap<&str, usize> = BTreeMap::new();
-    for node in
-        nodes.iter().filter(|node| node.votes && node.is_alive && !node.is_unchecked && !node.cannot_vote)
-    {
+    for node in nodes.iter().filter(|node| node.has_working_vote()) {
         *living.entry(&node.machine).or_default() += 1;
     }
     let mut left: usize = living.values().sum();
@@ -411,6 +409,10 @@ mod tests {
         assert_eq!(spare(&nodes), 0, "the only other copy of a shard may not become master");
         (nodes[3].is_never_promoted, nodes[0].cannot_vote) = (false, true);
         assert_eq!(spare(&nodes), 0, "a voter's Raft has stopped");
+        let mut cut_off = three_machines();
+        cut_off[0].state =
+            NodeState::Down(super::super::node_state::ReportedCause::Known(holdfast_ids::Cause::Minority));
+        assert_eq!(spare(&cut_off), 0, "a voter answers the operator, but not the other voters");
         (nodes[0].cannot_vote, nodes[3].is_copy) = (false, false);
         assert_eq!(spare(&nodes), 0, "the only other copy of a shard is out of sync");
         let mut nodes = three_machines();

@@ -121,8 +121,7 @@ fn why_needed(nodes: &[Node], zone: &str, zone_count: usize) -> Option<String> {
     nodes.iter().find(|node| node.is_alive && node.zone.as_deref() == Some(zone))?;
     let left = || nodes.iter().filter(|node| node.zone.as_deref() != Some(zone));
     let voters = nodes.iter().filter(|node| node.votes).count();
-    let can_vote = |node: &&Node| node.votes && node.is_alive && !node.is_unchecked && !node.cannot_vote;
-    let votes = left().filter(can_vote).count();
+    let votes = left().filter(|node| node.has_working_vote()).count();
     if votes * 2 <= voters {
         let mut levels = nodes.iter().flat_map(|node| &node.stats).map(|stats| stats.safety.format_level);
         let advice = if zone_count < DOMAINS_MIN {
