@@ -9,8 +9,8 @@ use super::standby;
 const START_MISSING_NODES: &str = "start the nodes that do not answer";
 const RESTORE_MAJORITY: &str = "start the nodes that do not answer; if most of them are permanently lost, run holdfast cluster recover (docs/operations/runbook/majority-lost.md)";
 const CHECK_NETWORK: &str = "check the network between the nodes, and this node's log";
-const CHECK_SECRET: &str =
-    "if this persists, check the node's log, its cluster-secret and the network between the nodes";
+const CHECK_SECRET: &str = "if this persists, check the node's log, its cluster-secret and the network between the nodes. If the nodes \
+     check each other's certificates, also check the clock of the node's machine";
 const READ_LOG: &str = "if the node has just started, wait. Otherwise see its log for the reason";
 
 /// What is wrong with the node's state, and the remedy. `None` if the node is well. `nodes` is its whole
