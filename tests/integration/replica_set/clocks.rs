@@ -123,3 +123,27 @@ fn a_restore_judges_expiry_by_the_time_of_its_target() {
         (target.say("GET key") != "1").then(|| format!("{restored:?}"))
     });
 }
+
+#[test]
+fn the_import_and_the_history_of_a_key_use_the_time_of_the_nodes() {
+    let archive = format!("file://{}", SUITE.empty_directory("tools-archive").display());
+    let node = |name: &str, ahead_s, options: &[&str]| {
+        let mut node = Node::new(SUITE.binary, &SUITE.empty_directory(name), options);
+        node.use_fake_clock();
+        node.set_clock(ahead_s);
+        node.start();
+        node
+    };
+    let [source, target] = ["tools-source", "tools-target"].map(|name| node(name, DAY_S, &[]));
+    let fill = "for _ = 1, 20 do redis.call('RPUSH', 'large', ('x'):rep(1e6)) end redis.call('EXPIRE', 'large', 3600)";
+    source.client().call(&["EVAL", fill, "0"]);
+    tool(&format!("import --from {} --to {}", source.address(), target.address())).unwrap();
+    assert!((3000..=3600).contains(&target.client().call_line("TTL large").integer()));
+
+    let behind = node("tools-history", -2 * DAY_S, &["--archive", &archive, "--archive-delay", "1"]);
+    behind.say("SET key needle");
+    wait_until("the write in the history of the last day", || {
+        tool(&format!("wal history key --node {}", behind.address()))
+            .is_ok_and(|text| text.contains("needle"))
+    });
+}

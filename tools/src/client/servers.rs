@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_ids::{SLOT_COUNT, SlotId};
 use holdfast_protocol::node_line::{Fields, parse_parts};
+use holdfast_storage::platform::clock::{set_cluster_offset_ms, uptime_us};
 use parking_lot::Mutex;
 
 use super::errors::Failure;
@@ -111,6 +112,22 @@ pub(crate) fn followed_master(info: &Fields) -> Option<String> {
     Some(address_text(info.get("master_host")?, info.get("master_port")?.parse().ok()?))
 }
 
+/// Makes this program use the time of the server at `address`, because the clock of the operator's machine
+/// may be wrong. If the server cannot be reached, nothing changes: a later step reports that, if it needs the
+/// server.
+pub(crate) fn use_time_of(address: &str, login: &Login) {
+    let Ok(mut client) = connect_for_writes(address, login) else { return };
+    match client.call::<(i64, i64)>(&["TIME"]) {
+        Ok((seconds, microseconds)) => {
+            let time_ms = seconds.saturating_mul(1000).saturating_add(microseconds / 1000);
+            set_cluster_offset_ms(Some(time_ms.saturating_sub_unsigned(uptime_us() / 1000)));
+        }
+        Err(error) => {
+            eprintln!("WARNING: using this machine's clock, because the command TIME has failed: {error}")
+        }
+    }
+}
+
 /// Connects to `address`. If that is the own port of a replica set's member, connects to the master instead,
 /// because members do not redirect clients.
 pub(crate) fn connect_for_writes(address: &str, login: &Login) -> Result<NodeClient> {
@@ -202,6 +219,13 @@ impl Servers {
             Ok(self.layout()?.masters.remove(0))
         } else {
             Ok(self.known.lock()[0].clone())
+        }
+    }
+
+    /// See [`use_time_of`].
+    pub fn use_their_time(&self) {
+        if let Ok(address) = self.first() {
+            use_time_of(&address, &self.login);
         }
     }
 

@@ -178,6 +178,9 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
     if arguments.switch && !arguments.follow {
         return control::ask_for_switch(&target::Target::new(to)?);
     }
+    // The remaining time to live of a key is turned into a point in time, which the target judges by its
+    // clock.
+    to.use_their_time();
     let for_import = |to| -> Result<_> {
         let target = target::Target::new(to)?;
         Ok((

@@ -137,7 +137,7 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     // Use the source's clock to interpret a relative time such as `--until -10m`. Use the target's clock to
     // decide which keys have expired.
     let use_time_of = |address: Option<&String>| {
-        address.into_iter().for_each(|address| into_cluster::use_time_of(address, login))
+        address.into_iter().for_each(|address| crate::client::servers::use_time_of(address, login))
     };
     use_time_of(named_node.as_ref().or(arguments.into.as_ref()));
     let use_time_of_target = || use_time_of(arguments.into.as_ref().filter(|_| named_node.is_some()));

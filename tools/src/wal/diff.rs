@@ -75,7 +75,7 @@ struct Diff {
 const DELETED: &str = "deleted";
 
 pub(super) fn diff(arguments: &DiffArguments, out: &mut dyn Write) -> Result<()> {
-    let span = &arguments.span;
+    let span = arguments.span.times(&arguments.reading.input)?;
     let query = span.query()?;
     let (mut diff, mut discarded) = (Diff::default(), Diff::default());
     let mut shards = ChangesOfShards::default();

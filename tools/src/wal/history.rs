@@ -69,7 +69,8 @@ impl Clock {
 pub(super) fn history(arguments: &HistoryArguments, out: &mut dyn Write) -> Result<()> {
     let key = &key_of(&arguments.key)[..];
     let slot = SlotId::from_key(key);
-    let query = Query { key: Some(key), ..arguments.span.query()? };
+    let span = arguments.span.times(&arguments.reading.input)?;
+    let query = Query { key: Some(key), ..span.query()? };
     let mut lines = Lines::new(arguments.limit);
     let mut moves = Moves::new(arguments.limit);
     let mut partitioned = None;
@@ -116,7 +117,7 @@ pub(super) fn history(arguments: &HistoryArguments, out: &mut dyn Write) -> Resu
         "{} for {} {}{shown}; --since looks further back, and `wal diff --pattern` finds keys",
         counted(lines.count, "line"),
         quoted(key),
-        arguments.span.text()
+        span.text()
     )?;
     if repeated > 0 {
         let changes = counted(repeated, "change");

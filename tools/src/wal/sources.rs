@@ -12,6 +12,7 @@ use super::directories::Directories;
 use super::folders::{LogFolder, is_archive, logs_at};
 use super::query::{Query, Visit};
 use crate::archives::{Archive, ArchiveOptions};
+use crate::client::servers::use_time_of;
 
 /// Which logs are read.
 #[derive(Args)]
@@ -113,14 +114,37 @@ impl Logs {
 #[derive(Args)]
 pub(super) struct Span {
     /// From this time on: '2026-12-23 14:00' (UTC, or with +01:00), or -10m for ten minutes ago
-    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "TIME", default_value = "-1d")]
-    since: u64,
+    #[arg(long, value_parser = checked_time, allow_hyphen_values = true, value_name = "TIME", default_value = "-1d")]
+    since: String,
     /// Before this time; default: now
-    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "TIME")]
-    until: Option<u64>,
+    #[arg(long, value_parser = checked_time, allow_hyphen_values = true, value_name = "TIME")]
+    until: Option<String>,
+}
+
+fn checked_time(text: &str) -> Result<String, String> {
+    time::parse(text).map(|_| text.to_owned())
 }
 
 impl Span {
+    /// Interprets the times. If the operator has named a node, a time such as `-10m` refers to the clock of
+    /// that node.
+    pub fn times(&self, input: &Input) -> Result<Times> {
+        let node = &input.options.node;
+        if let Some(address) = node.is_typed.then(|| node.data_address().ok()).flatten() {
+            use_time_of(&address, input.options.login());
+        }
+        let parse = |text: &String| time::parse(text).map_err(anyhow::Error::msg);
+        Ok(Times { since: parse(&self.since)?, until: self.until.as_ref().map(parse).transpose()? })
+    }
+}
+
+/// A [`Span`] in milliseconds since 1970.
+pub(super) struct Times {
+    since: u64,
+    until: Option<u64>,
+}
+
+impl Times {
     /// The query for all records in this time span.
     pub fn query(&self) -> Result<Query<'static>> {
         let times = self.since..self.until.unwrap_or(u64::MAX);

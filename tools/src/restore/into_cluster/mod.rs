@@ -10,7 +10,6 @@ use std::path::Path;
 use anyhow::{Result, bail, ensure};
 use holdfast_ids::{ClusterId, DatabaseId, frozen_texts};
 use holdfast_search::definitions::Definitions;
-use holdfast_storage::platform::clock::{set_cluster_offset_ms, uptime_us};
 
 use super::reading::Source;
 use crate::archives::Position;
@@ -27,22 +26,6 @@ use send::Sender;
 
 fn position_at(address: &str, login: &Login) -> Option<Position> {
     Position::ask(&mut connect_for_writes(address, login).ok()?, "POSITION").ok()
-}
-
-/// Makes this program use the time of the server at `address`, because the clock of the operator's machine
-/// may be wrong. If the server cannot be reached, nothing changes: a later step reports that, if it needs the
-/// server.
-pub(super) fn use_time_of(address: &str, login: &Login) {
-    let Ok(mut client) = connect_for_writes(address, login) else { return };
-    match client.call::<(i64, i64)>(&["TIME"]) {
-        Ok((seconds, microseconds)) => {
-            let time_ms = seconds.saturating_mul(1000).saturating_add(microseconds / 1000);
-            set_cluster_offset_ms(Some(time_ms.saturating_sub_unsigned(uptime_us() / 1000)));
-        }
-        Err(error) => print_line(format!(
-            "WARNING: using this machine's clock, because the command TIME has failed: {error}"
-        )),
-    }
 }
 
 /// The cluster of this node, if the node reports it.
