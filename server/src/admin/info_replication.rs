@@ -148,7 +148,7 @@ pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
         Culprit::OwnProcess => "this master's process is stalled".to_owned(),
         Culprit::OwnDisk => "this master's disk is stalled".to_owned(),
         Culprit::OwnLink => "its own network loses or delays large packets".to_owned(),
-        Culprit::NewConnections => "this node cannot open or accept new connections".to_owned(),
+        Culprit::NewConnections => "new connections of this node fail, or lose large packets".to_owned(),
         Culprit::PathToVoters => {
             "no replica answers, and large packets do not pass between this master and the other voters"
                 .to_owned()

@@ -85,11 +85,18 @@ pub struct Echo {
 }
 
 impl Echo {
-    /// An echo without data, which tests only that both nodes can connect to each other. It may take
-    /// `within_ms`, besides the time for its round trips.
+    /// An echo for [`EchoPurpose::Connections`]. It may take `within_ms`, besides the time for its round
+    /// trips.
     pub fn connection_test(to: NodeId, within_ms: u64, usual_round_trip_ms: u64) -> Self {
         let timeout_ms = within_ms + ROUND_TRIPS * usual_round_trip_ms;
-        Self { to, timeout_ms, purpose: EchoPurpose::OwnLink, fetches: 0, pass_ms: timeout_ms, accept_ms: 0 }
+        Self {
+            to,
+            timeout_ms,
+            purpose: EchoPurpose::Connections,
+            fetches: 0,
+            pass_ms: timeout_ms,
+            accept_ms: 0,
+        }
     }
 
     /// Gives a replica time to test its path to a voter that is up to `round_trip_ms` away. A replica without
@@ -108,6 +115,9 @@ pub enum EchoPurpose {
     /// The sender's own link, in the direction in which a replica receives the log: the sender fetches the
     /// data from the voter.
     OwnInboundLink,
+    /// That both nodes can connect to each other, and that a message of several packets passes in both
+    /// directions. Nothing is fetched.
+    Connections,
     /// The path to the sender's replica, and the replica itself. The replica confirms the echo only if it is
     /// waiting for more of the log, and not for its own disk or process.
     Replica,

@@ -23,7 +23,7 @@ pub enum Culprit {
     OwnDisk,
     /// The master's link loses or delays large messages.
     OwnLink,
-    /// The master's machine cannot open or accept new connections.
+    /// The master's machine cannot open or accept new connections, or they lose large packets.
     NewConnections,
     /// No replica answers, and large messages do not pass between the master and the voters on other
     /// machines. The fault may be on either side.
@@ -53,7 +53,7 @@ impl Culprit {
             }
             Self::OwnLink => "check this machine's network for packet loss, delay and a wrong MTU",
             Self::NewConnections => {
-                "check this machine's firewall, its connection-tracking table and the node's limit of open files"
+                "check this machine's firewall, MTU and connection-tracking table, and the node's limit of open files"
             }
             Self::PathToVoters => {
                 "check the network of this machine and of the other voters, and start the replica if it is \
@@ -358,11 +358,11 @@ impl fmt::Display for Event {
             ),
             Self::NewConnectionsFail => write!(
                 f,
-                "Giving up the roles of master and of metadata leader: this node cannot open or accept new \
-                 connections to two other machines. What to do: {}",
+                "Giving up the roles of master and of metadata leader: new connections between this node \
+                 and two other machines fail, or lose large packets. What to do: {}",
                 Culprit::NewConnections.remedy()
             ),
-            Self::NewConnectionsWork => f.write_str("This node can open and accept connections again"),
+            Self::NewConnectionsWork => f.write_str("New connections of this node work again"),
             Self::FallsSilent => f.write_str(
                 "Stopping gossip, so that the voters replace this master: it can commit no writes, and it \
                  cannot open the connection with which it would ask for an election",

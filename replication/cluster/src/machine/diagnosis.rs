@@ -189,7 +189,7 @@ impl Cluster {
         LinkReport {
             is_full: link_load.has_filled_link(now_ms),
             detour_round_trip_ms: awaited.map(|replica| self.detour_round_trip_ms(replica)),
-            is_unreliable: echoes.is_link_unreliable(now_ms),
+            is_unreliable: echoes.is_link_unreliable(now_ms) || self.new_connections.do_fail,
             has_pauses: self.stalls.are_frequent(now_ms),
             restores_indexes: self.positions.is_some_and(|at| at.link.restores_indexes),
         }
@@ -515,7 +515,7 @@ impl Cluster {
 
     /// Whether the traffic of another master on the replica's machine explains the replica's late echoes.
     /// Load is not a fault, so it must not cost the shard its second copy.
-    fn is_behind_full_link(&self, now_ms: u64, replica: NodeId) -> bool {
+    pub(super) fn is_behind_full_link(&self, now_ms: u64, replica: NodeId) -> bool {
         let zone = self.zone_of(replica);
         let mut neighbours = self.registry.nodes.values().filter(|record| Some(&record.zone) == zone);
         self.diagnosis.delays.all_stalled_ms() <= FULL_LINK_STALL_MS_MAX
@@ -549,9 +549,6 @@ impl Cluster {
 
     /// The part of this node, if any, that is so slow that the node should not be master.
     pub(super) fn own_fault(&self, now_ms: u64) -> Option<Culprit> {
-        if self.new_connections.do_fail {
-            return Some(Culprit::NewConnections);
-        }
         if self.stalls.are_sickness(now_ms) {
             return Some(if self.stalls.are_of_disk(now_ms) {
                 Culprit::OwnDisk
@@ -563,7 +560,8 @@ impl Cluster {
         // also fail because of the other node.
         let culprit =
             if self.healthy_replicas().next().is_some() { Culprit::OwnLink } else { Culprit::PathToVoters };
-        self.is_own_link_at_fault(now_ms).then_some(culprit)
+        let of_connections = self.new_connections.do_fail.then_some(Culprit::NewConnections);
+        self.is_own_link_at_fault(now_ms).then_some(culprit).or(of_connections)
     }
 
     /// The reason why writes are slow, on a master that is unhealthy or whose writes have recently waited

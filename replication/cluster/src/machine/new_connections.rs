@@ -1,15 +1,16 @@
 //! Notices that this node's machine cannot open or accept *new* connections, although its old ones work. The
 //! usual causes are a full connection-tracking table, a new firewall rule, and a lack of file descriptors.
+//! A connection that loses large packets in either direction counts as failed, too.
 //!
 //! Such a node answers pings, so the voters never mark it as failed. But every proposal needs a new
 //! connection to the metadata leader, and a restarted replica needs one to its master. So the node would
 //! block the cluster's decisions as the leader, and its shard's writes as a master.
 //!
-//! So every node tests new connections every few seconds. A *connection test* is an echo without data. One
-//! failed test shows nothing, because the other machine may be at fault. The node takes the blame when two
-//! other machines cannot connect with it, and no machine can. It then reports the fault, stops leading, wins
-//! no election, and hands its shard over. If a master cannot even propose that, it stops sending gossip, so
-//! that the voters replace it like a dead master.
+//! So every node tests new connections every few seconds. In a *connection test*, this node and a voter
+//! connect to each other, and exchange 10 KB. One failed test shows nothing, because the other machine may be
+//! at fault. The node takes the blame when two other machines cannot connect with it, and no machine can. It
+//! then reports the fault, stops leading, wins no election, and hands its shard over. If a master cannot even
+//! propose that, it stops sending gossip, so that the voters replace it like a dead master.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -54,6 +55,10 @@ impl Cluster {
         if !self.new_connections.do_fail && self.machines_that_cannot_connect(now_ms) >= 2 {
             self.new_connections.do_fail = true;
             out.events.push(Event::NewConnectionsFail);
+            if self.own_shard_as_master().is_some() {
+                // One test that passes by luck must not bring the shard back.
+                self.diagnosis.echoes.distrust(now_ms);
+            }
         }
         self.fall_silent_if_stuck(now_ms, out);
         if self.new_connections.job.is_none()
@@ -71,6 +76,8 @@ impl Cluster {
         let has_passed = *done == Done::Echoed(EchoOutcome::Answered);
         let recent_ms = self.node_timeout_ms() / 2;
         let pause_ms = if has_passed { self.test_pause_ms() } else { PAUSE_AFTER_FAILURE_MS };
+        let is_link_full =
+            self.diagnosis.link_load.is_heavy(now_ms) || self.is_behind_full_link(now_ms, self.me);
         let tests = &mut self.new_connections;
         tests.next_test_ms = now_ms + pause_ms;
         if has_passed {
@@ -84,7 +91,7 @@ impl Cluster {
         // would follow the shard to its next master.
         if let Some(partner) = tests.partner
             && self.table.get(partner).is_some_and(|peer| peer.answered_within(now_ms, recent_ms))
-            && !self.diagnosis.link_load.is_heavy(now_ms)
+            && !is_link_full
         {
             tests.failed.entry(partner).and_modify(|series| series.end = now_ms).or_insert(now_ms..now_ms);
         }

@@ -82,3 +82,10 @@ fn a_replica_without_new_connections_reports_that_and_waits_for_its_master_inste
     block_new_connections(&mut w, &[5], false);
     assert!(w.run_until(3000, |w| w.master_of(2, 3) == 5).is_some());
 }
+
+#[test]
+fn a_master_that_receives_no_large_packets_hands_over_although_its_writes_commit() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    w.nodes.get_mut(&node_id(2)).unwrap().receives_no_large_packets = true;
+    assert!(w.run_until(15_000, |w| w.master_of(2, 3) == 5).is_some());
+}

@@ -32,6 +32,10 @@ const FETCH_AS_REPLICA: u8 = 4;
 const FETCH_AND_RECONNECT: u8 = 5;
 /// The answer of a replica that waits for its own disk or process.
 const NOT_READY: u8 = 6;
+/// The first byte of a test of connections. The other node connects back, and then returns the message.
+const CONNECT_AND_RETURN: u8 = 7;
+/// The body of a test of connections, which is as long as that of a two-way echo.
+static CONNECTIONS_BODY: [u8; 10 << 10] = [CONNECT_AND_RETURN; 10 << 10];
 /// The body of a two-way echo, which the other node sends back whole. It is longer than an Ethernet jumbo
 /// frame.
 static TWO_WAY_BODY: [u8; 10 << 10] = [TWO_WAY; 10 << 10];
@@ -51,6 +55,7 @@ pub async fn send(me: &Identity, address: SocketAddr, echo: Echo) -> EchoOutcome
             return send_to_voter(me, address, echo, &[FETCH_FROM_ME, echo.fetches]).await;
         }
         EchoPurpose::OwnInboundLink => return send_to_voter(me, address, echo, &[SEND_BODY]).await,
+        EchoPurpose::Connections => return send_to_voter(me, address, echo, &CONNECTIONS_BODY).await,
         EchoPurpose::Replica => FETCH_AS_REPLICA,
         EchoPurpose::Reconnect => FETCH_AND_RECONNECT,
     };
@@ -113,6 +118,10 @@ pub async fn answer<IsReady: Future<Output = bool>>(
         let message = platform::within_ms(STEP_MS_MAX, connection.reader.next()).await?.ok()??;
         let purpose = match *message.first()? {
             TWO_WAY => return connection.writer.send(&message).await.ok(),
+            CONNECT_AND_RETURN => {
+                connect(&me, peer_address?, FrameKind::Echo, Some(peer)).await.ok()?;
+                return connection.writer.send(&message).await.ok();
+            }
             SEND_BODY => return send_bodies(&mut connection).await,
             FETCH_FROM_ME => EchoPurpose::OwnLink,
             FETCH_AS_REPLICA => EchoPurpose::Replica,

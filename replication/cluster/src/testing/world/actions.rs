@@ -84,10 +84,13 @@ impl World {
                 let answers = self.is_up(other) && self.connected(id, other);
                 Done::Probed(answers.then(|| Incarnation(self.nodes[&other].incarnation)))
             }
-            Work::Echo(echo) if echo.fetches == 0 => {
+            Work::Echo(echo) if echo.purpose == EchoPurpose::Connections => {
                 let passes = self.is_up(echo.to)
                     && self.connected(id, echo.to)
-                    && [id, echo.to].iter().all(|end| !self.nodes[end].has_no_new_connections);
+                    && [id, echo.to]
+                        .iter()
+                        .map(|end| &self.nodes[end])
+                        .all(|end| !end.has_no_new_connections && !end.receives_no_large_packets);
                 Done::Echoed(if passes { EchoOutcome::Answered } else { EchoOutcome::Lost })
             }
             Work::Echo(echo)

@@ -62,6 +62,8 @@ pub struct Node {
     /// It keeps its old connections, but cannot open or accept new ones. So its proposals are lost unless it
     /// is the leader, and all other proposals are lost if it is the leader.
     pub has_no_new_connections: bool,
+    /// Large packets to it are lost, which the echoes of a master do not notice.
+    pub receives_no_large_packets: bool,
     /// Its core says that it must not lead the metadata group.
     refuses_lead: bool,
     /// It reports that its replies fill its link.
@@ -236,6 +238,7 @@ impl World {
             reconnects: 0,
             cannot_connect_back: false,
             has_no_new_connections: false,
+            receives_no_large_packets: false,
             refuses_lead: false,
             fills_link: false,
             restores_indexes: false,
