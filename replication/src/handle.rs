@@ -457,6 +457,14 @@ impl Handle {
         self.ask(AdminRequest::PassVoteOn).await
     }
 
+    /// Keeps this node, which is about to stop, from becoming a master.
+    ///
+    /// # Errors
+    /// When the bus has ended.
+    pub async fn announce_stop(&self) -> Result<(), String> {
+        self.ask(AdminRequest::AnnounceStop).await
+    }
+
     /// Removes this replica, which is about to stop, from the in-sync set, so that no write waits for it.
     ///
     /// # Errors

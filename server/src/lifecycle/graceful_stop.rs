@@ -3,7 +3,9 @@
 //! not wait for it.
 
 use holdfast_cluster::Failover;
+use holdfast_cluster::election::handover::HANDOVER_MS_MAX;
 use holdfast_cluster::gossip::view::{Health, NodeView, View};
+use holdfast_cluster::registry::shard_config::Pending;
 use holdfast_replication::Handle;
 use holdfast_storage::checkpoint::pass::PassError;
 
@@ -29,8 +31,30 @@ const REDIRECT_MS_MAX: u64 = 3000;
 /// The longest wait for one decision of the metadata group at a stop. The group may have no leader.
 const LEAVE_SET_MS_MAX: u64 = 1000;
 
-/// Hands a master's slots over to a replica. Does nothing on a node that serves no slots.
+/// Makes sure that this node gets no shard any more, and waits for the outcome of a handover to this node.
+async fn refuse_handovers(cluster: &Handle) {
+    let is_successor = || {
+        let view = cluster.view();
+        let pending = view.registry.shard_of(view.routes.me).and_then(|(_, own)| own.pending);
+        matches!(pending, Some(Pending::Handover { to, .. }) if to == view.routes.me)
+    };
+    let refusing = async {
+        if let Err(why) = cluster.announce_stop().await {
+            return tracing::warn!(why, "this node could not announce that it stops");
+        }
+        while is_successor() {
+            platform::sleep_ms(CHECK_PERIOD_MS).await;
+        }
+    };
+    // The master aborts a handover that takes longer.
+    platform::within_ms(HANDOVER_MS_MAX, refusing).await;
+}
+
+/// Hands a master's slots over to a replica, and accepts no further shard.
 pub async fn hand_over(node: &Node) {
+    if let Some(cluster) = &node.cluster {
+        refuse_handovers(cluster).await;
+    }
     let Some(cluster) = node.cluster.as_ref().filter(|cluster| serves_slots(cluster)) else { return };
     let began_ms = now_ms();
     let longest_ms = node.config.snapshot().shutdown_timeout * 1000;

@@ -35,6 +35,8 @@ pub enum AdminRequest {
     /// This replica is about to stop, so its master should drop it from the in-sync set. Then no write has to
     /// wait for the replica.
     LeaveInSyncSet,
+    /// This node is about to stop, so it must not become a master any more.
+    AnnounceStop,
     /// This node is about to stop, so another node should become a voter in its place, if one can.
     PassVoteOn,
     /// Wait until no node uses ACL users older than `version` any more.

@@ -75,6 +75,9 @@ pub struct Cluster {
     can_vote: bool,
     /// This node is about to stop, and must not be made a voter any more.
     is_stopping: bool,
+    /// This node must not become a master. It would exit without a handover, and the election after that
+    /// would leave the other member alone, without a test of that member's link.
+    has_announced_stop: bool,
     /// When this core started. The core does not know which leases this node granted before its restart, so
     /// it assumes that the last lease was granted at this time.
     started_ms: Option<u64>,
@@ -184,6 +187,7 @@ impl Cluster {
             voting: Arc::default(),
             can_vote: true,
             is_stopping: false,
+            has_announced_stop: false,
             started_ms: None,
             token_base: rng.next_u64(),
             withheld: WithheldLeases::default(),

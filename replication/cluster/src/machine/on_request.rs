@@ -26,6 +26,10 @@ impl Cluster {
             }
             AdminRequest::Reset { hard } => Goal::Reset { hard },
             AdminRequest::LeaveInSyncSet => Goal::LeaveInSyncSet,
+            AdminRequest::AnnounceStop => {
+                self.has_announced_stop = true;
+                return out.answer(Some(ticket), Ok(Outcome::Done));
+            }
             AdminRequest::PassVoteOn => Goal::PassVoteOn,
             AdminRequest::AwaitUsers { version } => {
                 return self.users_waits.push(UsersWait::new(ticket, version, now_ms));

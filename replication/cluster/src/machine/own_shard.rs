@@ -222,6 +222,9 @@ impl Cluster {
         for step in [planned, forced] {
             match step {
                 ReplicaStep::Wait => {}
+                ReplicaStep::Propose(Change::Promote { shard, expected, .. }) if self.has_announced_stop => {
+                    self.propose(now_ms, Change::AbortHandover { shard, expected }, out);
+                }
                 ReplicaStep::Propose(change) => self.propose(now_ms, change, out),
                 ReplicaStep::GaveUp(shard) => out.events.push(Event::HandoverFailed { shard }),
             }
@@ -245,7 +248,9 @@ impl Cluster {
         let mut positions = self.positions?;
         positions.can_write &= !self.is_cut_off(now_ms);
         // As a master without new connections, this node could never get a replica into its in-sync set.
-        positions.can_write &= !self.new_connections.do_fail || self.registry.serves_slots(self.me);
+        let is_unfit = self.new_connections.do_fail || self.has_announced_stop;
+        let is_master = self.registry.shard_of(self.me).is_some_and(|(_, own)| own.master == self.me);
+        positions.can_write &= !is_unfit || is_master;
         positions.stalls = self.is_poor_master(now_ms);
         let link = self.link_report(now_ms);
         positions.link = LinkReport { is_full: link.is_full || positions.link.is_full, ..link };

@@ -336,6 +336,18 @@ fn no_master_is_moved_back_to_a_node_before_it_has_its_search_indexes() {
     assert!(w.run_until(10 * TIMEOUT_MS, is_moved).is_some());
 }
 
+#[test]
+fn a_replica_that_is_stopping_takes_no_shard() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    w.command(4, Input::Asked(Ticket(1), AdminRequest::AnnounceStop));
+    let expected = w.registry(2).shards[&shard_id(1)].expected();
+    w.propose(2, Change::BeginHandover { shard: shard_id(1), expected, to: node_id(4) });
+    w.run(1000);
+    assert_eq!((w.master_of(1, 2), w.registry(2).shards[&shard_id(1)].pending), (1, None));
+    w.command(1, Input::Asked(Ticket(2), AdminRequest::Failover(Failover::MasterStops)));
+    assert!(w.answers.last().unwrap().is_err(), "its master knows that it cannot take over");
+}
+
 /// Lets replica 4 ask to leave the in-sync set for one second.
 fn is_alone_after_leave(w: &mut World) -> bool {
     for _ in 0..10 {
