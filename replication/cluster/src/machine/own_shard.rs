@@ -73,6 +73,13 @@ impl Cluster {
             } else {
                 handover_to_best_replica(&registry, self.me, |node| {
                     let mut at = self.positions_if_healthy(now_ms, node)?;
+                    // A replica that was dropped as sick would hold the only copy of new writes. It is better
+                    // that writes wait until this node is back.
+                    let is_sick = at.link.has_pauses || at.link.is_unreliable;
+                    if is_sick && registry.shard_of(node).is_some_and(|(_, own)| !own.counts_as_in_sync(node))
+                    {
+                        return None;
+                    }
                     at.stalls |=
                         detector(&registry, self, now_ms).liveness(&self.table, node).is_overdue(now_ms);
                     Some(at)

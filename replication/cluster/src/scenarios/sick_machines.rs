@@ -348,6 +348,17 @@ fn a_replica_that_is_stopping_takes_no_shard() {
     assert!(w.answers.last().unwrap().is_err(), "its master knows that it cannot take over");
 }
 
+#[test]
+fn a_stopping_master_does_not_hand_over_to_a_replica_that_was_dropped_as_sick() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    let own = &w.registry(1).shards[&shard_id(1)];
+    let (expected, from, to) = (own.expected(), own.in_sync.clone(), [node_id(1)].into());
+    w.propose(1, Change::SetInSync { shard: shard_id(1), expected, from, to });
+    stall_disks(&mut w, &[4]);
+    w.command(1, Input::Asked(Ticket(1), AdminRequest::Failover(Failover::MasterStops)));
+    assert_eq!(w.run_until(2000, |w| w.master_of(1, 2) != 1), None);
+}
+
 /// Lets replica 4 ask to leave the in-sync set for one second.
 fn is_alone_after_leave(w: &mut World) -> bool {
     for _ in 0..10 {
