@@ -260,7 +260,9 @@ pub fn next_set(
     for replica in members() {
         let others = || members().filter(|other| other.node != replica.node && smaller.contains(&other.node));
         let is_dropped = if replica.is_leaving() {
-            true
+            // Without this replica, writes would still wait for a second copy, and no member could replace
+            // the master.
+            others().next().is_some() || replicas.iter().all(ReplicaState::is_to_blame)
         } else if others().count() < limits.replicas_min && !replica.is_out_of_reach(lag_max_ms) {
             false
         } else if others().any(keeps_up) {
@@ -455,5 +457,22 @@ mod tests {
         }
         let both_owe = |ms| next(&[1, 2, 3], &[replica(2, ms, true), replica(3, ms, true)]);
         assert_eq!([10_000, 10_001].map(both_owe), [None, Some(SetChange::Shrink(set(&[1])))]);
+    }
+
+    #[test]
+    fn the_last_replica_stays_in_the_set_when_it_leaves_while_another_one_may_be_healthy() {
+        let leaving = replica(2, u64::MAX, false);
+        for (blame, expected) in [(Blame::Unproven, None), (Blame::Proven, Some(1))] {
+            let outside = ReplicaState { blame, ..replica(3, 60_000, false) };
+            let current = [1, 2].map(node_id).into();
+            let size =
+                next_set(&current, &BTreeSet::new(), &[leaving, outside], LIMITS).map(
+                    |change| match change {
+                        SetChange::Shrink(to) => to.len(),
+                        other => panic!("{other:?}"),
+                    },
+                );
+            assert_eq!(size, expected);
+        }
     }
 }
