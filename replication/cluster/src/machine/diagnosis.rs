@@ -36,14 +36,14 @@ use alloc::vec::Vec;
 
 use holdfast_ids::{FormatLevel, NodeId, ShardId, Zone};
 
-use super::Cluster;
 use super::under_way::Diagnosis;
+use super::{Cluster, TICK_MS};
 use crate::election::echoes::{EchoOutcome, EchoPurpose, FETCH_BYTES, RATE_TEST_FETCHES};
 use crate::gossip::message::LinkReport;
 use crate::gossip::view::Health;
 use crate::in_sync::WriteAck;
 use crate::in_sync::evidence::{Blame, CommitDelays, Verdict, Verdicts};
-use crate::in_sync::pauses::{FREQUENT_MS, MOSTLY_MS, WINDOW_MS};
+use crate::in_sync::pauses::{FREQUENT_MS, MOSTLY_MS, PAUSE_MS_MAX, WINDOW_MS};
 use crate::interface::Outputs;
 use crate::interface::actions::{Done, Work};
 use crate::interface::events::{Culprit, SlowWrites};
@@ -116,6 +116,20 @@ impl Cluster {
             || echoes.is_due_while_alone(now_ms) && self.is_alone_beside_healthy_replica()
         {
             self.send_echo(now_ms, &self.echo_partners(), out);
+        }
+    }
+
+    /// Measures for how long this node has been a master without a lease. Call this at every tick.
+    pub(super) fn watch_lease(&mut self, now_ms: u64) {
+        let is_master = self.registry.serves_slots(self.me);
+        if is_master && now_ms >= self.lease_until_ms(now_ms) {
+            return;
+        }
+        let lapse_ms = now_ms - core::mem::replace(&mut self.diagnosis.leased_ms, now_ms);
+        if !is_master {
+            self.diagnosis.lease_lapses = Default::default();
+        } else if lapse_ms > 2 * TICK_MS {
+            self.diagnosis.lease_lapses.note(now_ms, lapse_ms);
         }
     }
 
@@ -582,6 +596,7 @@ impl Cluster {
         let with_backlog_ms =
             delays.replicas.iter().map(|delay| delay.waited_with_backlog_ms).max().unwrap_or(0);
         let congested_ms = link_load.congested_ms(now_ms);
+        let without_lease_ms = self.diagnosis.lease_lapses.total_ms(now_ms);
         let is_link_full = echoes.are_crowded_out(now_ms) && delays.all_waited_ms() > FREQUENT_MS;
         let culprit = if let Some(culprit) = self.own_fault(now_ms) {
             culprit
@@ -595,10 +610,17 @@ impl Cluster {
             Culprit::Replica(slowest)
         } else if with_backlog_ms > MOSTLY_MS {
             Culprit::Backlog
+        } else if without_lease_ms > 2 * PAUSE_MS_MAX {
+            // One or two lapses are what an outage of the whole network, or a start, looks like.
+            Culprit::OwnLink
         } else {
             return None;
         };
-        let waited_ms = replica_ms.max(with_backlog_ms).max(congested_ms).max(self.stalls.total_ms(now_ms));
+        let waited_ms = replica_ms
+            .max(with_backlog_ms)
+            .max(congested_ms)
+            .max(without_lease_ms)
+            .max(self.stalls.total_ms(now_ms));
         Some(SlowWrites { culprit, percent: (100 * waited_ms / WINDOW_MS).min(100) })
     }
 }

@@ -440,6 +440,7 @@ impl Cluster {
         self.report_withheld_leases(now_ms, out);
         self.pass_on_reports(now_ms, out);
         self.do_leader_duties(now_ms, out);
+        self.watch_lease(now_ms);
         self.test_new_connections(now_ms, out);
         self.retreat_if_sick(now_ms, out);
         self.watch_leader(now_ms);

@@ -47,9 +47,6 @@ impl Cluster {
         if !self.settings.needs_evidence || self.registry.format_level < FormatLevel::ECHOES {
             return;
         }
-        if self.own_shard_as_master().is_none() || now_ms < self.lease_until_ms(now_ms) {
-            self.new_connections.leased_ms = now_ms;
-        }
         // A partner that has just stopped has failed its test for that reason.
         self.new_connections.failed.retain(|partner, _| self.table.health(*partner) == Health::Fine);
         if !self.new_connections.do_fail && self.machines_that_cannot_connect(now_ms) >= 2 {
@@ -155,7 +152,7 @@ impl Cluster {
     fn is_stuck(&self, now_ms: u64) -> bool {
         let wait_ms = self.settings.last_replica_wait_ms.max(self.settings.replica_lag_max_ms);
         self.cannot_write()
-            || now_ms > self.new_connections.leased_ms + wait_ms
+            || now_ms > self.diagnosis.leased_ms + wait_ms
             || self.diagnosis.delays.replicas.iter().any(|delay| delay.stalled_ms > wait_ms)
     }
 

@@ -10,6 +10,7 @@ use holdfast_ids::NodeId;
 use crate::election::echoes::Echoes;
 use crate::election::link_load::LinkLoad;
 use crate::in_sync::evidence::CommitDelays;
+use crate::in_sync::pauses::Pauses;
 use crate::interface::GroupPart;
 use crate::interface::actions::Job;
 use crate::interface::requests::{AdminError, Ticket};
@@ -145,6 +146,10 @@ pub struct Diagnosis {
     pub replica_echo_job: Option<Job>,
     /// This master's only replica was blamed for frequent waits when it was last in the in-sync set.
     pub was_replica_often_slow: bool,
+    /// When this node last had a lease, or needed none.
+    pub leased_ms: u64,
+    /// The times in which this master had no lease, and so served nothing.
+    pub lease_lapses: Pauses,
     /// The metadata leader, if the leader is on an unhealthy machine and this node should take over from it.
     pub relieves_leader: Option<NodeId>,
 }
@@ -163,8 +168,6 @@ pub struct NewConnections {
     pub failed: BTreeMap<NodeId, Range<u64>>,
     /// New connections fail, and this node's machine is the cause.
     pub do_fail: bool,
-    /// When this node last had a lease, or needed none.
-    pub leased_ms: u64,
     /// Until this time, the node sends no gossip.
     pub silent_until_ms: Option<u64>,
 }

@@ -683,3 +683,18 @@ fn one_voter_on_a_healthy_machine_wants_the_lead_when_the_leaders_machine_is_sic
     stall_disks(&mut w, &[6]);
     assert_eq!(wanting(&w), [2]);
 }
+
+#[test]
+fn a_master_whose_lease_keeps_lapsing_says_that_its_writes_wait() {
+    let mut w = on_three_machines(1, FormatLevel::FIRST);
+    let culprit = |w: &World| w.core(2).slow_writes(w.now_ms).map(|slow| slow.culprit);
+    let mut culprits = Vec::new();
+    for _ in 0..40 {
+        w.partition(&[2], &[1, 3, 4, 5, 6], true);
+        w.run(TIMEOUT_MS * 7 / 10);
+        w.partition(&[2], &[1, 3, 4, 5, 6], false);
+        w.run(TIMEOUT_MS * 3 / 10);
+        culprits.push(culprit(&w));
+    }
+    assert_eq!((culprits[0], culprits[39], w.master_of(2, 1)), (None, Some(Culprit::OwnLink), 2));
+}
