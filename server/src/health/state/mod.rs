@@ -250,6 +250,13 @@ fn node(report: &Report<'_>, reports: &Reports<'_>, listed: &Listed, is_of_repli
     let applied_lsn = info.and_then(|info| info.applied_lsn);
     let state = reports.state_of(report);
     let large_machine = listed.machine_of(&line.id);
+    // A former master that is cut off still reports that writes wait, although its successor serves them.
+    let is_deposed = line.master.is_some() && info.is_some_and(|info| !info.replicas.is_empty());
+    let without_waits = |own: &Fields| {
+        let mut own = own.clone();
+        own.remove(&format!("{}slow_writes", super::report::PROBLEM_PREFIX));
+        stats(&own)
+    };
     Node {
         id: line.id.clone(),
         address: line.address(),
@@ -273,14 +280,14 @@ fn node(report: &Report<'_>, reports: &Reports<'_>, listed: &Listed, is_of_repli
         is_well: state.is_well(),
         obstacle: reports.nodes.iter().find_map(|other| obstacle_of(&line.id, other.answer.as_ref().ok()?)),
         state,
-        stats: own.map(stats),
+        stats: if is_deposed { own.map(without_waits) } else { own.map(stats) },
         keys: info.map(|info| info.keys),
         written_lsn: info.and_then(|info| info.written_lsn),
         durable_lsn: info.and_then(|info| info.durable_lsn),
         behind_bytes: master_end.zip(applied_lsn).map(|(end, applied)| end.saturating_sub(applied)),
         log_bytes: info.and_then(|info| info.log_bytes),
         writes_wait_for: info.filter(|_| !line.has("witness")).and_then(|info| info.writes_wait_for.clone()),
-        present_wait: info.and_then(|info| info.present_wait.clone()),
+        present_wait: info.filter(|_| !is_deposed).and_then(|info| info.present_wait.clone()),
         past_waits: info.and_then(|info| info.past_waits.clone()),
         after_power_cut: info.and_then(|info| info.after_power_cut),
     }

@@ -137,9 +137,11 @@ impl<'a> Reports<'a> {
         self.voters.is_empty() || leaders.any(Report::is_alive)
     }
 
-    /// What a master says about the replica with this ID.
+    /// What its master says about the replica with this ID. A former master that is cut off still reports on
+    /// its replicas, and must be ignored.
     fn membership_of(&self, id: &str) -> Option<&Membership> {
-        self.infos().filter_map(|info| info.replicas.get(id)).last()
+        let master = self.of(self.of(id)?.line.master.as_ref()?)?;
+        master.info.as_ref().ok()?.replicas.get(id)
     }
 
     /// Whether a master reports that the replica with this ID is out of its in-sync set.

@@ -267,3 +267,17 @@ fn no_replica_is_blamed_for_a_master_that_is_slow_itself() {
     assert_eq!(state("replica", "in_sync=no,why=silent"), "OUT OF SYNC: silent");
     assert_eq!(states(Some("info_hangs:1"), Some("master_link_status:down in_sync:1")).1, "in sync");
 }
+
+#[test]
+fn a_former_master_that_is_cut_off_is_not_believed_about_replicas_and_waits() {
+    let lines = format!("{NODES}\ncc 10.0.0.3:7000@17000 slave aa 0 0 1 connected");
+    let former = format!(
+        "role:slave sync_replica0:id=bb,in_sync=no {}slow_writes:waits",
+        super::super::report::PROBLEM_PREFIX
+    );
+    let answers = ["sync_replica0:id=bb,in_sync=yes", "master_link_status:up in_sync:1", &former];
+    let answers = answers.map(|text| Ok(fields(text))).into();
+    let cluster = ClusterState::of(&fields("cluster_state:ok"), parse_nodes(&lines), answers);
+    assert_eq!(cluster.nodes[1].state, NodeState::InSync);
+    assert!(cluster.problems.iter().all(|problem| !problem.what.contains("waits")), "{:?}", cluster.problems);
+}
