@@ -291,6 +291,11 @@ impl AllowedFrom {
 }
 
 impl MaxmemoryPolicy {
+    /// Whether the policy evicts only keys that have an expiry time.
+    pub fn is_volatile(self) -> bool {
+        matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl)
+    }
+
     /// Whether the policy chooses keys by how often they are used.
     pub fn is_lfu(self) -> bool {
         matches!(self, Self::VolatileLfu | Self::AllkeysLfu)

@@ -11,6 +11,8 @@ mod superseded;
 mod settings_state;
 /// The node's memory, and what is left of `maxmemory`.
 mod memory;
+/// The best candidates for eviction.
+pub(crate) mod eviction_pool;
 /// Records the cost of commands.
 mod costs;
 /// Lets the requests that have waited for a long script go before the next script.
@@ -200,6 +202,8 @@ pub struct Node {
     readiness: ReadinessState,
     /// The node's memory, as last measured.
     memory: MeasuredMemory,
+    /// The best candidates for eviction that have been found so far.
+    pub eviction_pool: Mutex<eviction_pool::EvictionPool>,
     /// Asks the background task for a checkpoint, and gives the reason.
     checkpoint_wanted: mpsc::UnboundedSender<&'static str>,
 }
@@ -326,6 +330,7 @@ impl Node {
             relatives,
             missing_file: Mutex::default(),
             replica_shortage: Mutex::default(),
+            eviction_pool: Mutex::default(),
             is_sharded,
             diagnostics: Diagnostics::default(),
             databases: Databases {

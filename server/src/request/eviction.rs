@@ -1,5 +1,5 @@
 //! Evicts keys according to `maxmemory-policy` when the data exceed `maxmemory`. As in Redis, each key is
-//! chosen from a few samples. An eviction is logged like any deletion, so that replicas and a restarted node
+//! chosen from a new sample and from the best keys of earlier samples. An eviction is logged like any deletion, so that replicas and a restarted node
 //! see the same keys. No key is evicted, and no write is rejected, while expired keys or fields still use
 //! memory. But eviction does not wait for expired data in the slots of a long script, because that would stop
 //! all writes for minutes.
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use holdfast_commands::partitioned_set::is_partitioned;
 use holdfast_ids::{DATABASE_COUNT_MAX, DatabaseId, SlotId};
+use holdfast_storage::keyspace::KeyUsage;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::slots::{MigrationPhase, Scratch, Slot, SlotCounts, Slots};
 use smallvec::SmallVec;
@@ -17,13 +18,14 @@ use super::expired::{self, Batch};
 use crate::client::key_events::Recorder;
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::node::Node;
+use crate::node::eviction_pool::{Candidate, Worth};
 use crate::{blocking, platform};
 
-/// The number of keys that are sampled for each evicted key (Redis: `maxmemory-samples`).
-const SAMPLES: usize = 5;
-/// Maximum number of random draws for these samples. A draw fails if its slot is locked or migrating, or if
-/// its key must not be evicted.
-const DRAWS_MAX: usize = 32;
+/// A higher `maxmemory-samples` counts as this number, which is also the limit of Redis.
+const SAMPLES_MAX: usize = 64;
+/// Sampling ends after this many failed draws. A draw fails if its slot is locked or migrating, or if its key
+/// must not be evicted.
+const FAILED_DRAWS_MAX: usize = 32;
 /// Eviction before one command stops after this many keys, provided that it has freed as many bytes as the
 /// command adds. So the command neither waits until all of the excess is evicted, nor makes the data grow.
 const KEYS_PER_COMMAND: usize = 64;
@@ -34,14 +36,6 @@ const KEYS_PER_COMMAND_MAX: usize = 1 << 16;
 const EXPIRED_BATCHES: Range<usize> = 8..128;
 /// How long the search for a key waits for a locked slot.
 const SLOT_TIMEOUT: Duration = Duration::from_millis(2);
-
-/// A key that could be evicted. The candidate with the highest urgency is chosen.
-struct Candidate {
-    slot: SlotId,
-    database: DatabaseId,
-    key: Box<[u8]>,
-    urgency: u64,
-}
 
 /// Whether a command that adds data may run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -129,7 +123,7 @@ fn evict(
         if policy == MaxmemoryPolicy::Noeviction || node.store.slots().refuses_writes() {
             return Room::Full;
         }
-        match evict_one(node, policy, scratch, rng, Recorder::new(config).as_ref()) {
+        match evict_one(node, config, scratch, rng, Recorder::new(config).as_ref()) {
             Ok(bytes) => freed += bytes,
             Err(room) if node.is_over_memory(config) => return room,
             Err(_) => break,
@@ -138,48 +132,60 @@ fn evict(
     Room::Enough
 }
 
-/// Evicts one key and returns its size in bytes.
+/// Evicts one key and returns its size in bytes. Returns 0 if the chosen key had to be spared.
 fn evict_one(
     node: &Node,
-    policy: MaxmemoryPolicy,
+    config: &Config,
     scratch: &mut Scratch,
     rng: &mut fastrand::Rng,
     events: Option<&Recorder>,
 ) -> Result<usize, Room> {
+    let policy = config.maxmemory_policy;
     let now_ms = platform::wall_clock_ms();
-    let Candidate { slot, database, key, .. } = choose(node.store.slots(), policy, now_ms, rng)?;
+    let Candidate { slot, database, key, worth } = choose(node, config, now_ms, rng)?;
     let mut data = expired::lock_unless_busy(node, slot, scratch).ok_or(Room::Later)?;
     data.select(database);
     if let Some(events) = events {
         data.set_listener(events);
     }
-    // Another worker may have evicted the key first. The caller checks the memory again in any case.
-    let bytes = data.keyspace(&key).memory_usage(&key, now_ms).filter(|_| data.may_change());
+    // Since the key was sampled, a client may have used it, or another worker may have evicted it. The caller
+    // checks the memory again in any case.
+    let keyspace = data.keyspace(&key);
+    let worth_now = keyspace.usage(&key, now_ms).and_then(|usage| worth_of(usage, policy));
+    let is_evicted = worth_now.is_some_and(|worth_now| worth_now <= worth)
+        && data.may_change()
+        && data.migration_phase(slot) == MigrationPhase::None;
+    let bytes = if is_evicted { keyspace.memory_usage(&key, now_ms) } else { None };
     if bytes.is_some() {
         // A refusal is ignored: no client waits for this deletion, and the caller checks the memory again.
-        let _ = data.mutate(&Mutation::Delete { key: (&*key).into(), reason: DeleteReason::Evicted });
+        let _ = data.mutate(&Mutation::Delete { key: key[..].into(), reason: DeleteReason::Evicted });
         node.stats.evicted_keys.add(1);
     }
     blocking::commit_and_serve(node, data, events).map_err(|_| Room::Full)?;
     Ok(bytes.unwrap_or(0))
 }
 
-fn is_volatile_only(policy: MaxmemoryPolicy) -> bool {
-    use MaxmemoryPolicy as Policy;
-    matches!(policy, Policy::VolatileLru | Policy::VolatileLfu | Policy::VolatileRandom | Policy::VolatileTtl)
+/// Chooses the key with the lowest worth from a new sample and from the node's pool.
+fn choose(node: &Node, config: &Config, now_ms: u64, rng: &mut fastrand::Rng) -> Result<Candidate, Room> {
+    let policy = config.maxmemory_policy;
+    let is_random = matches!(policy, MaxmemoryPolicy::AllkeysRandom | MaxmemoryPolicy::VolatileRandom);
+    let count = if is_random { 1 } else { config.maxmemory_samples.min(SAMPLES_MAX) };
+    let sample = sample(node.store.slots(), policy, count, now_ms, rng)?;
+    Ok(node.eviction_pool.lock().take_best(policy, sample).expect("a sample is never empty"))
 }
 
-/// Chooses the most urgent of a few sampled keys. Every key that the policy allows is drawn with the same
+/// Draws at least one key, and usually `count` keys. Every key that the policy allows is drawn with the same
 /// probability, no matter how the keys are spread over databases and slots.
-fn choose(
+fn sample(
     slots: &Slots,
     policy: MaxmemoryPolicy,
+    count: usize,
     now_ms: u64,
     rng: &mut fastrand::Rng,
-) -> Result<Candidate, Room> {
+) -> Result<SmallVec<Candidate, 5>, Room> {
     let counts_of = |database| -> &SlotCounts {
         let counts = slots.counts(database);
-        if is_volatile_only(policy) { &counts.volatile } else { &counts.keys }
+        if policy.is_volatile() { &counts.volatile } else { &counts.keys }
     };
     let databases = (0..DATABASE_COUNT_MAX as u8).map(DatabaseId);
     let totals = databases.map(|database| (database, counts_of(database).total()));
@@ -192,32 +198,34 @@ fn choose(
             .find(|(_, total)| rank.checked_sub(*total).inspect(|left| rank = *left).is_none())?;
         let (id, _) = counts_of(database).locate(rank)?;
         let mut found = None;
-        slots.with_if_unlocked(id, |slot| found = sample(id, slot, database, policy, now_ms, rng));
+        slots.with_if_unlocked(id, |slot| found = draw_from(id, slot, database, policy, now_ms, rng));
         found
     };
-    let drawn = (0..DRAWS_MAX).filter_map(draw).take(SAMPLES).max_by_key(|candidate| candidate.urgency);
+    let mut drawn = SmallVec::from_iter((0..count + FAILED_DRAWS_MAX).filter_map(draw).take(count));
+    if !drawn.is_empty() {
+        return Ok(drawn);
+    }
     // Search every slot that contains keys before a write is rejected for lack of memory.
     let mut room = Room::Full;
-    let found = drawn.or_else(|| {
-        totals.iter().find_map(|&(database, _)| {
-            counts_of(database).occupied().find_map(|id| {
-                // Wait for at most one slot, because the worker has other clients to serve.
-                let timeout = if room == Room::Full { SLOT_TIMEOUT } else { Duration::ZERO };
-                let any = |slot: &Slot| {
-                    (0..DRAWS_MAX).find_map(|_| sample(id, slot, database, policy, now_ms, rng))
-                };
-                slots.with_timeout(id, timeout, any).unwrap_or_else(|| {
-                    room = Room::Later;
-                    None
-                })
+    let found = totals.iter().find_map(|&(database, _)| {
+        counts_of(database).occupied().find_map(|id| {
+            // Wait for at most one slot, because the worker has other clients to serve.
+            let timeout = if room == Room::Full { SLOT_TIMEOUT } else { Duration::ZERO };
+            let any = |slot: &Slot| {
+                (0..FAILED_DRAWS_MAX).find_map(|_| draw_from(id, slot, database, policy, now_ms, rng))
+            };
+            slots.with_timeout(id, timeout, any).unwrap_or_else(|| {
+                room = Room::Later;
+                None
             })
         })
     });
-    found.ok_or(room)
+    drawn.push(found.ok_or(room)?);
+    Ok(drawn)
 }
 
 /// A random key of one slot and database; `None` if that key must not be evicted.
-fn sample(
+fn draw_from(
     id: SlotId,
     slot: &Slot,
     database: DatabaseId,
@@ -225,34 +233,36 @@ fn sample(
     now_ms: u64,
     rng: &mut fastrand::Rng,
 ) -> Option<Candidate> {
-    use MaxmemoryPolicy as Policy;
     if slot.migration_phase() != MigrationPhase::None {
         // The slot belongs to another shard, or soon will.
         return None;
     }
     let keyspace = slot.keyspace(database);
-    let key = if is_volatile_only(policy) {
-        keyspace.random_volatile_key(rng, now_ms)?
+    let usage = if policy.is_volatile() {
+        keyspace.random_volatile_usage(rng, now_ms)?
     } else {
-        keyspace.random_key(rng, now_ms)?
+        keyspace.random_usage(rng, now_ms)?
     };
+    Some(Candidate { slot: id, database, worth: worth_of(usage, policy)?, key: usage.key().into() })
+}
+
+/// How much a key is worth keeping; `None` if the policy must not evict the key.
+fn worth_of(usage: KeyUsage<'_>, policy: MaxmemoryPolicy) -> Option<Worth> {
+    use MaxmemoryPolicy as Policy;
     // Never evict the key of a partitioned sorted set, which holds only the directory of its parts. The key
     // takes hardly any memory, and the set's members would be lost on all masters.
-    if is_partitioned(keyspace.peek(key, now_ms)) {
+    if is_partitioned(Some(usage.value())) || policy.is_volatile() && usage.expiry_ms().is_none() {
         return None;
     }
-    let idle = keyspace.idle_seconds(key, now_ms).unwrap_or(0);
-    let urgency = match policy {
-        Policy::VolatileTtl => u64::MAX - keyspace.expiry_ms(key).unwrap_or(u64::MAX),
-        Policy::VolatileRandom | Policy::AllkeysRandom => 0,
-        // Least frequently used first; ties go to the key that has been idle longest.
+    Some(match policy {
+        Policy::Noeviction => return None,
+        Policy::VolatileRandom | Policy::AllkeysRandom => Worth::default(),
+        Policy::VolatileTtl => Worth { frequency: 0, time: usage.expiry_ms()?.cast_signed() },
+        Policy::VolatileLru | Policy::AllkeysLru => Worth { frequency: 0, time: usage.used_at_seconds() },
         Policy::VolatileLfu | Policy::AllkeysLfu => {
-            let frequency = keyspace.frequency(key, now_ms).unwrap_or(0);
-            (u64::from(u8::MAX - frequency) << u32::BITS) + idle
+            Worth { frequency: usage.frequency(), time: usage.used_at_seconds() }
         }
-        _ => idle,
-    };
-    Some(Candidate { slot: id, database, key: key.into(), urgency })
+    })
 }
 
 #[cfg(test)]
@@ -262,6 +272,57 @@ mod tests {
 
     use super::*;
     use crate::node::testing::TestNode;
+
+    fn config_with(maxmemory_policy: MaxmemoryPolicy) -> Config {
+        Config { maxmemory_policy, ..Config::default() }
+    }
+
+    /// Evicts one key, and returns whether that took more than one attempt.
+    fn evict_next(test: &TestNode, config: &Config, rng: &mut fastrand::Rng) -> bool {
+        let mut evict = || evict_one(&test.node, config, &mut Scratch::default(), rng, None).unwrap();
+        (0..).find(|_| evict() > 0) != Some(0)
+    }
+
+    #[test]
+    fn sessions_stay_while_a_cache_passes_through_a_third_of_the_memory() {
+        const SESSIONS: usize = 700;
+        for (maxmemory_samples, lost_range) in [(5, 0..10), (1, 200..SESSIONS)] {
+            let test = TestNode::standalone();
+            let mut client = test.client();
+            let mut rng = fastrand::Rng::with_seed(1);
+            let config = Config { maxmemory_samples, ..config_with(MaxmemoryPolicy::VolatileTtl) };
+            let sessions = Vec::from_iter((0..SESSIONS).map(|number| format!("session{number}")));
+            sessions.iter().for_each(|key| drop(client.call(&format!("SET {key} 1 EX 86400"))));
+            for number in 0..1500 {
+                client.call(&format!("SET cached{number} 1 EX 600"));
+                if number >= 300 {
+                    evict_next(&test, &config, &mut rng);
+                }
+            }
+            let kept: usize = client.call(&format!("EXISTS {}", sessions.join(" "))).parse().unwrap();
+            assert!(lost_range.contains(&(SESSIONS - kept)), "{kept} with {maxmemory_samples} samples");
+        }
+    }
+
+    #[test]
+    fn a_candidate_is_spared_if_it_has_gained_worth_or_lost_its_expiry_since_it_was_sampled() {
+        for rescue in ["EXPIRE second 9000", "PERSIST second"] {
+            let test = TestNode::standalone();
+            let mut client = test.client();
+            let mut rng = fastrand::Rng::with_seed(1);
+            let config = Config { maxmemory_samples: 12, ..config_with(MaxmemoryPolicy::VolatileTtl) };
+            for command in ["SET first 1 EX 1000", "SET second 1 EX 2000", "SET third 1 EX 3000"] {
+                client.call(command);
+            }
+            evict_next(&test, &config, &mut rng);
+            client.call(rescue);
+            assert!(evict_next(&test, &config, &mut rng), "the pool still has the old candidates");
+            assert_eq!(
+                ["first", "second", "third"].map(|key| client.call(&format!("EXISTS {key}"))),
+                ["0", "1", "0"]
+            );
+        }
+    }
 
     #[test]
     fn a_partitioned_sorted_set_is_not_evicted() {
@@ -274,7 +335,7 @@ mod tests {
         data.commit().expect("the log takes it");
         let mut rng = fastrand::Rng::with_seed(1);
         let mut evicted = || {
-            choose(test.node.store.slots(), MaxmemoryPolicy::AllkeysRandom, now_ms, &mut rng)
+            choose(&test.node, &config_with(MaxmemoryPolicy::AllkeysRandom), now_ms, &mut rng)
                 .ok()
                 .map(|found| found.key)
         };
@@ -292,7 +353,7 @@ mod tests {
             (0..count).for_each(|number| assert_eq!(client.call(&format!("SET {prefix}{number} 1")), "OK"));
         }
         let mut chosen =
-            |policy| choose(test.node.store.slots(), policy, 1, &mut rng).ok().map(|found| found.key);
+            |policy| choose(&test.node, &config_with(policy), 1, &mut rng).ok().map(|found| found.key);
         let keys: Vec<_> = (0..4000).filter_map(|_| chosen(MaxmemoryPolicy::AllkeysRandom)).collect();
         for (prefix, expected) in [(b"{tag}", 2000), (b"plain", 1200), (b"other", 800)] {
             let count = keys.iter().filter(|key| key.starts_with(prefix)).count();

@@ -54,6 +54,37 @@ pub enum ExpiredFields {
     },
 }
 
+/// A key, with everything that an eviction policy needs to know about it.
+#[derive(Clone, Copy)]
+pub struct KeyUsage<'k>(&'k Entry);
+
+impl<'k> KeyUsage<'k> {
+    /// The key's name.
+    pub fn key(self) -> &'k [u8] {
+        self.0.key()
+    }
+
+    /// The key's value. Reading it does not count as a use of the key.
+    pub fn value(self) -> ValueRef<'k> {
+        self.0.value()
+    }
+
+    /// The key's expiry time in milliseconds since 1970, if it has one.
+    pub fn expiry_ms(self) -> Option<u64> {
+        self.0.expires_at_ms()
+    }
+
+    /// When the key was last used, in seconds on the monotonic clock.
+    pub fn used_at_seconds(self) -> i64 {
+        last_use::used_at_seconds(self.0.last_use())
+    }
+
+    /// How often the key is used, from 0 to 255.
+    pub fn frequency(self) -> u8 {
+        last_use::frequency(self.0.last_use())
+    }
+}
+
 fn is_live(entry: &Entry, now_ms: u64) -> bool {
     entry.expires_at_ms().is_none_or(|at_ms| at_ms > now_ms)
 }
@@ -164,18 +195,28 @@ impl Keyspace {
         self.live_entry(key, now_ms).map(|entry| size_of::<Entry>() + entry.memory_bytes())
     }
 
+    /// How the key has been used; `None` when it is missing or has expired.
+    pub fn usage(&self, key: &[u8], now_ms: u64) -> Option<KeyUsage<'_>> {
+        self.live_entry(key, now_ms).map(KeyUsage)
+    }
+
     /// A random key that has not expired, each equally likely; `None` when 100 draws found only expired ones.
     pub fn random_key(&self, rng: &mut fastrand::Rng, now_ms: u64) -> Option<&[u8]> {
+        self.random_usage(rng, now_ms).map(KeyUsage::key)
+    }
+
+    /// Like [`Self::random_key`], and tells how the key has been used.
+    pub fn random_usage(&self, rng: &mut fastrand::Rng, now_ms: u64) -> Option<KeyUsage<'_>> {
         const DRAWS: usize = 100;
         let draw = |_| self.keys.random(rng).filter(|entry| is_live(entry, now_ms));
-        if self.is_empty() { None } else { (0..DRAWS).find_map(draw).map(Entry::key) }
+        if self.is_empty() { None } else { (0..DRAWS).find_map(draw).map(KeyUsage) }
     }
 
     /// A random key that has an expiry and has not expired, each equally likely.
-    pub fn random_volatile_key(&self, rng: &mut fastrand::Rng, now_ms: u64) -> Option<&[u8]> {
+    pub fn random_volatile_usage(&self, rng: &mut fastrand::Rng, now_ms: u64) -> Option<KeyUsage<'_>> {
         let expiries = self.key_expiries()?;
         let live = expiries.rank(|(at_ms, _)| *at_ms <= now_ms)..expiries.len();
-        Some(self.key_of_expiry(expiries.get(rng.choice(live)?)?))
+        Some(KeyUsage(self.entry_of_expiry(expiries.get(rng.choice(live)?)?)))
     }
 
     /// Calls `show` with about `count` keys from `cursor` on, including expired ones; see [`Table::scan`].
@@ -239,9 +280,9 @@ impl Keyspace {
     }
 
     /// Finds the key that an entry of the expiry index refers to.
-    fn key_of_expiry(&self, (at_ms, hash): (u64, u64)) -> &[u8] {
+    fn entry_of_expiry(&self, (at_ms, hash): (u64, u64)) -> &Entry {
         let is_it = |entry: &Entry| entry.expires_at_ms() == Some(at_ms) && hash_of(entry.key()) == hash;
-        self.keys.find(hash, is_it).expect("every indexed expiry belongs to a key").key()
+        self.keys.find(hash, is_it).expect("every indexed expiry belongs to a key")
     }
 
     /// Adds expired keys to `out`, earliest expiry first, until it has `limit` keys.
@@ -249,7 +290,7 @@ impl Keyspace {
         let room = limit.saturating_sub(out.len());
         let expiries = self.key_expiries().into_iter().flat_map(|expiries| expiries.iter_from(0));
         let due = expiries.take_while(|(at_ms, _)| *at_ms <= now_ms);
-        out.extend(due.take(room).map(|expiry| self.key_of_expiry(expiry).into()));
+        out.extend(due.take(room).map(|expiry| self.entry_of_expiry(expiry).key().into()));
     }
 
     /// Adds expired fields and their keys to `out`, until there are `limit` fields, or a megabyte of names.

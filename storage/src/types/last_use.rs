@@ -87,6 +87,12 @@ fn idle_seconds_at(word: u32, now: u32) -> u32 {
     if idle > SECONDS_MAX - AHEAD_MAX { 0 } else { idle }
 }
 
+/// When the key was last used, in seconds on the monotonic clock. RESTORE can make the time negative.
+pub(crate) fn used_at_seconds(word: u32) -> i64 {
+    let now = clock::coarse_seconds();
+    i64::from(now) - i64::from(idle_seconds_at(word, now))
+}
+
 /// How often the key is used.
 pub(crate) fn frequency(word: u32) -> u8 {
     frequency_at(word, clock::coarse_seconds())

@@ -1,6 +1,6 @@
 //! The directives for replica sets, the cluster and replication.
 
-use super::declaration::{EVICTION, count, directives, flag, integer, memory, row, text};
+use super::declaration::{count, directives, flag, integer, memory, row, text};
 use crate::config::setting_types::{EndpointType, WriteAck};
 use crate::config::value_kind::ValueKind;
 
@@ -215,7 +215,8 @@ directives! {
     integer("replica-announce-port", 0, 65535, "0").alias("slave-announce-port")
         .not_needed("the announced port is set with cluster-announce-port"),
     flag("replica-announced", "yes").not_needed("every member is announced"),
-    flag("replica-ignore-maxmemory", "yes").alias("slave-ignore-maxmemory").not_needed(EVICTION),
+    flag("replica-ignore-maxmemory", "yes").alias("slave-ignore-maxmemory")
+        .not_needed("a replica always has the same keys as its master, so only the master evicts"),
     flag("replica-ignore-disk-write-errors", "no")
         .not_needed("a replica that cannot write its log leaves the in-sync set"),
     row("propagation-error-behavior", ValueKind::OneOf(&["ignore", "panic", "panic-on-replicas"]), "ignore")

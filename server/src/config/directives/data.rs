@@ -2,7 +2,7 @@
 
 use holdfast_storage::types::stream::Retention;
 
-use super::declaration::{EVICTION, count, directives, flag, integer, memory, row, text};
+use super::declaration::{count, directives, flag, integer, memory, row, text};
 use crate::config::setting_types::{AppendFsync, MaxmemoryPolicy, RdbFormat};
 use crate::config::value_kind::ValueKind;
 
@@ -116,10 +116,13 @@ directives! {
     /// Which keys are evicted when `maxmemory` is exceeded.
     maxmemory_policy: MaxmemoryPolicy =
         row("maxmemory-policy", ValueKind::OneOf(MaxmemoryPolicy::NAMES), "noeviction")
-        .note("Five keys are sampled for each key that is evicted. At startup, Redis 8's `…-lrm` is treated \
-            as `…-lru`, and the node logs a line about it."),
-    integer("maxmemory-samples", 1, i32::MAX as i64, "5").not_needed(EVICTION),
-    integer("maxmemory-eviction-tenacity", 0, 100, "10").not_needed(EVICTION),
+        .note("At startup, Redis 8's `…-lrm` is treated as `…-lru`, and the node logs a line about it."),
+    /// The number of keys that are sampled for each key that is evicted. More samples choose better, and take
+    /// more time.
+    maxmemory_samples: usize = integer("maxmemory-samples", 1, i32::MAX as i64, "5")
+        .note("A value above 64 counts as 64."),
+    integer("maxmemory-eviction-tenacity", 0, 100, "10")
+        .not_needed("each write evicts at least as much as it adds, and a background task evicts the rest"),
     /// With an `lfu` policy, a greater value means that more accesses are needed before a key counts as
     /// frequently used.
     lfu_log_factor: i64 = count("lfu-log-factor", "10"),

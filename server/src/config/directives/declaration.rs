@@ -191,5 +191,3 @@ pub(super) const fn memory(name: &'static str, default: &'static str) -> Directi
 pub(super) const fn text(name: &'static str, default: &'static str) -> Directive {
     row(name, ValueKind::Text, default)
 }
-
-pub(super) const EVICTION: &str = "eviction samples five keys and needs no tuning";

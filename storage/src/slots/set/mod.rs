@@ -500,7 +500,7 @@ impl LockedSlots<'_> {
     }
 
     /// A held slot's migration state; [`MigrationPhase::None`] for a slot that is not held.
-    pub(crate) fn migration_phase(&self, id: SlotId) -> MigrationPhase {
+    pub fn migration_phase(&self, id: SlotId) -> MigrationPhase {
         self.position(id).map_or(MigrationPhase::None, |position| self.held[position].slot.migration_phase)
     }
 
