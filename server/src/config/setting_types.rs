@@ -3,6 +3,8 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use holdfast_storage::types::last_use::Tracking;
+
 use super::key_events::KeyEvents;
 
 /// Defines an enum whose members have names in the configuration.
@@ -214,12 +216,16 @@ choice! {
         VolatileRandom "volatile-random",
         /// The keys that expire soonest.
         VolatileTtl "volatile-ttl",
+        /// The least recently modified of the keys that expire.
+        VolatileLrm "volatile-lrm",
         /// The least recently used keys.
         AllkeysLru "allkeys-lru",
         /// The least frequently used keys.
         AllkeysLfu "allkeys-lfu",
         /// Random keys.
         AllkeysRandom "allkeys-random",
+        /// The least recently modified keys.
+        AllkeysLrm "allkeys-lrm",
         /// None: writes that need memory are refused.
         Noeviction "noeviction",
     }
@@ -293,11 +299,22 @@ impl AllowedFrom {
 impl MaxmemoryPolicy {
     /// Whether the policy evicts only keys that have an expiry time.
     pub fn is_volatile(self) -> bool {
-        matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl)
+        matches!(
+            self,
+            Self::VolatileLru
+                | Self::VolatileLfu
+                | Self::VolatileRandom
+                | Self::VolatileTtl
+                | Self::VolatileLrm
+        )
     }
 
-    /// Whether the policy chooses keys by how often they are used.
-    pub fn is_lfu(self) -> bool {
-        matches!(self, Self::VolatileLfu | Self::AllkeysLfu)
+    /// What the policy needs to know about the uses of keys.
+    pub fn tracking(self) -> Tracking {
+        match self {
+            Self::VolatileLfu | Self::AllkeysLfu => Tracking::Frequency,
+            Self::VolatileLrm | Self::AllkeysLrm => Tracking::Change,
+            _ => Tracking::Access,
+        }
     }
 }

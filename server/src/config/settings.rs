@@ -136,8 +136,8 @@ impl Config {
 }
 
 impl Config {
-    /// Sets the size limits of the collections' compact encodings, and whether key accesses are counted for
-    /// LFU. These settings are global in the process.
+    /// Sets the size limits of the collections' compact encodings, and what is recorded about the uses of
+    /// keys. These settings are global in the process.
     pub fn apply_global_limits(&self) {
         let all = [
             (&limits::MAXMEMORY, i64::try_from(self.maxmemory).unwrap_or(i64::MAX)),
@@ -158,7 +158,7 @@ impl Config {
             (&last_use::LFU_DECAY_TIME, self.lfu_decay_time),
         ];
         all.into_iter().for_each(|(limit, value)| limit.set(value));
-        last_use::count_uses(self.maxmemory_policy.is_lfu());
+        last_use::track(self.maxmemory_policy.tracking());
     }
 }
 

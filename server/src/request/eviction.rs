@@ -1,8 +1,8 @@
 //! Evicts keys according to `maxmemory-policy` when the data exceed `maxmemory`. As in Redis, each key is
-//! chosen from a new sample and from the best keys of earlier samples. An eviction is logged like any deletion, so that replicas and a restarted node
-//! see the same keys. No key is evicted, and no write is rejected, while expired keys or fields still use
-//! memory. But eviction does not wait for expired data in the slots of a long script, because that would stop
-//! all writes for minutes.
+//! chosen from a new sample and from the best keys of earlier samples. An eviction is logged like any
+//! deletion, so that replicas and a restarted node see the same keys. No key is evicted, and no write is
+//! rejected, while expired keys or fields still use memory. But eviction does not wait for expired data in
+//! the slots of a long script, because that would stop all writes for minutes.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -258,7 +258,9 @@ fn worth_of(usage: KeyUsage<'_>, policy: MaxmemoryPolicy) -> Option<Worth> {
         Policy::Noeviction => return None,
         Policy::VolatileRandom | Policy::AllkeysRandom => Worth::default(),
         Policy::VolatileTtl => Worth { frequency: 0, time: usage.expiry_ms()?.cast_signed() },
-        Policy::VolatileLru | Policy::AllkeysLru => Worth { frequency: 0, time: usage.used_at_seconds() },
+        Policy::VolatileLru | Policy::AllkeysLru | Policy::VolatileLrm | Policy::AllkeysLrm => {
+            Worth { frequency: 0, time: usage.used_at_seconds() }
+        }
         Policy::VolatileLfu | Policy::AllkeysLfu => {
             Worth { frequency: usage.frequency(), time: usage.used_at_seconds() }
         }

@@ -85,6 +85,14 @@ impl<'k> KeyUsage<'k> {
     }
 }
 
+/// Records that the entry has changed, if the eviction policy needs that.
+#[inline]
+fn note_change(entry: &Entry) {
+    if let Some(word) = last_use::after_change() {
+        entry.set_last_use(word);
+    }
+}
+
 fn is_live(entry: &Entry, now_ms: u64) -> bool {
     entry.expires_at_ms().is_none_or(|at_ms| at_ms > now_ms)
 }
@@ -399,6 +407,7 @@ impl Keyspace {
             }
             entry.set_string(key, string, expires_at_ms);
             entry.set_last_use(last_use::after_use(entry.last_use()));
+            note_change(entry);
         });
         if !known {
             let entry = Entry::with_string(key, string, expiry_after(expiry, None), last_use::of_new_key());
@@ -420,7 +429,11 @@ impl Keyspace {
     /// Overwrites the string from `offset` on; the key must hold a string or be missing.
     pub(crate) fn splice_string(&mut self, key: &[u8], offset: usize, bytes: &[u8]) {
         let hash = hash_of(key);
-        if !self.change_entry(hash, key, |entry| entry.splice_string(key, offset, bytes)) {
+        let splice = |entry: &mut Entry| {
+            entry.splice_string(key, offset, bytes);
+            note_change(entry);
+        };
+        if !self.change_entry(hash, key, splice) {
             let mut entry = Entry::with_string(key, StringRef::Bytes(b""), None, last_use::of_new_key());
             entry.splice_string(key, offset, bytes);
             self.insert_entry(hash, entry);
@@ -450,6 +463,7 @@ impl Keyspace {
         let before = entry.memory_bytes();
         let expiry_before = entry.next_field_expiry_ms();
         let (result, is_empty) = change(entry.header_value_mut())?;
+        note_change(entry);
         let expiry_after = entry.next_field_expiry_ms();
         self.memory = self.memory + entry.memory_bytes() - before;
         self.index_field_expiry(hash, expiry_before, expiry_after);
@@ -467,6 +481,7 @@ impl Keyspace {
             is_other = entry.expires_at_ms() != expires_at_ms;
             if is_other {
                 entry.set_expiry(expires_at_ms);
+                note_change(entry);
             }
         });
         is_other
@@ -584,6 +599,7 @@ impl Keyspace {
     /// Inserts `entry` under the name `key`, replacing any existing value.
     pub(crate) fn put_renamed(&mut self, entry: Entry, key: &[u8]) {
         self.remove(key);
+        note_change(&entry);
         self.insert_entry(hash_of(key), entry.renamed(key));
     }
 }

@@ -10,9 +10,11 @@
 //! The frequency is Redis's LFU counter. It starts at 5 for a new key, and each use raises it by 1 with a
 //! probability that falls as the counter grows. 255 stands for about a million uses. The counter falls by 1
 //! in each minute without a use. It is maintained only while an eviction policy needs it.
+//!
+//! Under an LRM (least recently modified) policy, only changes of a key count as uses.
 
 use std::cell::RefCell;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use super::limits::Limit;
 use crate::platform::clock;
@@ -24,8 +26,19 @@ const AHEAD_MAX: u32 = 60;
 /// Frequency of a new key, so that it is not evicted at once.
 const FREQUENCY_OF_NEW_KEY: u8 = 5;
 
-/// Whether accesses to keys are counted for LFU eviction.
-static IS_COUNTED: AtomicBool = AtomicBool::new(false);
+/// What is recorded about the uses of keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Tracking {
+    /// The time of the last access.
+    Access,
+    /// The time of the last access, and the frequency of accesses, for LFU eviction.
+    Frequency,
+    /// The time of the last change, for LRM eviction.
+    Change,
+}
+
+/// The [`Tracking`] of this process, as a number.
+static TRACKING: AtomicU8 = AtomicU8::new(Tracking::Access as u8);
 /// `lfu-log-factor`: the greater, the more uses it takes to raise the frequency.
 pub static LFU_LOG_FACTOR: Limit = Limit::new(10);
 /// `lfu-decay-time`: minutes without a use after which the frequency falls by 1; 0: it never falls.
@@ -37,14 +50,19 @@ thread_local! {
     static RNG: RefCell<fastrand::Rng> = const { RefCell::new(fastrand::Rng::with_seed(1)) };
 }
 
-/// Switches the counting of uses on or off, for the whole process.
-pub fn count_uses(is_counted: bool) {
-    IS_COUNTED.store(is_counted, Ordering::Relaxed);
+/// Sets what is recorded about the uses of keys, for the whole process.
+pub fn track(tracking: Tracking) {
+    TRACKING.store(tracking as u8, Ordering::Relaxed);
+}
+
+#[inline]
+fn tracks(tracking: Tracking) -> bool {
+    TRACKING.load(Ordering::Relaxed) == tracking as u8
 }
 
 /// Whether accesses to keys are counted for LFU eviction.
 pub fn is_counted() -> bool {
-    IS_COUNTED.load(Ordering::Relaxed)
+    tracks(Tracking::Frequency)
 }
 
 fn word_of(seconds: u32, frequency: u8) -> u32 {
@@ -57,15 +75,25 @@ pub(crate) fn of_new_key() -> u32 {
     word_of(clock::coarse_seconds(), FREQUENCY_OF_NEW_KEY)
 }
 
-/// The last-use word (access time and frequency) of a key after another use.
+/// The last-use word (access time and frequency) of a key after another access.
 #[inline]
 pub(crate) fn after_use(word: u32) -> u32 {
     let now = clock::coarse_seconds();
-    if is_counted() { after_counted_use(word, now) } else { word_of(now, word as u8) }
+    if tracks(Tracking::Access) { word_of(now, word as u8) } else { after_special_use(word, now) }
+}
+
+/// The last-use word of a key after a change, if the change has to be recorded. Other policies than LRM have
+/// recorded the access with which the command read the key.
+#[inline]
+pub(crate) fn after_change() -> Option<u32> {
+    tracks(Tracking::Change).then(of_new_key)
 }
 
 #[cold]
-fn after_counted_use(word: u32, now: u32) -> u32 {
+fn after_special_use(word: u32, now: u32) -> u32 {
+    if tracks(Tracking::Change) {
+        return word;
+    }
     let frequency = frequency_at(word, now);
     let growth = |rng: &mut fastrand::Rng| u8::from(is_raised(frequency, rng));
     word_of(now, frequency + RNG.with_borrow_mut(growth))

@@ -58,3 +58,26 @@ fn a_pop_is_refused_whole_if_its_elements_in_flight_would_exceed_the_margin() {
     assert_eq!(client.call_line("LPOP jobs 1000").array().len(), 1000);
     assert_eq!(client.say("LLEN jobs"), "999000");
 }
+
+#[test]
+fn under_an_lrm_policy_changes_keep_a_key_and_reads_do_not() {
+    let node =
+        Node::temporary(crate::BINARY, &["--maxmemory-policy", "allkeys-lrm", "--maxmemory-samples", "64"]);
+    let mut client = node.client();
+    client.run_all(&["SET set 1", "SET appended 1", "HSET hash a 1", "SET expiring 1", "SET from 1"]);
+    client.call(&["SET", "read", &"v".repeat(1_000_000)]);
+    wait_until("a second has passed", || client.say("OBJECT IDLETIME read") != "0");
+    client.run_all(&[
+        "SET set 2",
+        "APPEND appended 2",
+        "HSET hash b 2",
+        "EXPIRE expiring 9999",
+        "RENAME from to",
+    ]);
+    client.run_all(&["STRLEN read", "TOUCH read"]);
+    assert_ne!(client.say("OBJECT IDLETIME read"), "0");
+    limit_memory(&mut client, "allkeys-lrm");
+    wait_until("an eviction", || client.info::<u64>("evicted_keys") > 0);
+    assert_eq!(client.say("EXISTS read"), "0");
+    assert_eq!(client.say("EXISTS set appended hash expiring to"), "5");
+}

@@ -115,8 +115,7 @@ directives! {
     maxmemory: u64 = memory("maxmemory", "0"),
     /// Which keys are evicted when `maxmemory` is exceeded.
     maxmemory_policy: MaxmemoryPolicy =
-        row("maxmemory-policy", ValueKind::OneOf(MaxmemoryPolicy::NAMES), "noeviction")
-        .note("At startup, Redis 8's `…-lrm` is treated as `…-lru`, and the node logs a line about it."),
+        row("maxmemory-policy", ValueKind::OneOf(MaxmemoryPolicy::NAMES), "noeviction"),
     /// The number of keys that are sampled for each key that is evicted. More samples choose better, and take
     /// more time.
     maxmemory_samples: usize = integer("maxmemory-samples", 1, i32::MAX as i64, "5")

@@ -60,12 +60,7 @@ pub fn is_user(name: &str) -> bool {
 }
 
 /// Values of Valkey or Redis that holdfast lacks: the directive, the value, and what is used instead.
-const STAND_INS: [[&str; 3]; 4] = [
-    ["log-format", "legacy", "text"],
-    ["log-format", "logfmt", "text"],
-    ["maxmemory-policy", "allkeys-lrm", "allkeys-lru"],
-    ["maxmemory-policy", "volatile-lrm", "volatile-lru"],
-];
+const STAND_INS: [[&str; 3]; 2] = [["log-format", "legacy", "text"], ["log-format", "logfmt", "text"]];
 
 /// The substitute for the value in `line`, if holdfast does not support that value.
 pub fn stand_in(line: &[String]) -> Option<&'static str> {

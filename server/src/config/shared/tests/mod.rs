@@ -61,7 +61,7 @@ fn the_directives_of_valkey_9_and_redis_8_are_accepted_with_a_note() {
     let (_directory, path) = written(include_str!("../newer-directives.conf"));
     let config = load(&[&path, "--maxmemory-policy", "allkeys-lrm", "--primaryauth", "secret"]).unwrap();
     let now = config.snapshot();
-    assert_eq!((now.maxmemory_policy.name(), now.masterauth.as_str()), ("allkeys-lru", "secret"));
+    assert_eq!((now.maxmemory_policy.name(), now.masterauth.as_str()), ("allkeys-lrm", "secret"));
     for note in ["'locale-collate' is accepted", "'log-format legacy' is taken as 'text'"] {
         assert!(config.not_needed().iter().any(|line| line.contains(note)), "{note}");
     }
