@@ -40,7 +40,8 @@ const IGNORED: &str = "
 ## Accepted without effect
 
 Redis supports these directives, but holdfast does not need them. At startup, the node logs one line for each of them that is set. `CONFIG GET` answers as Redis
-would, and so does `CONFIG SET` for the directives that Redis lets you change.
+would, and so does `CONFIG SET` for the directives that Redis lets you change. If users would notice that a value has no effect, as with `daemonize yes` or
+`replica-read-only no`, the node also logs a warning.
 
 | name | default | why it is not needed |
 |---|---|---|

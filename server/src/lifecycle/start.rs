@@ -127,6 +127,9 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     for line in config.not_needed() {
         tracing::info!("{line}");
     }
+    for line in config.warnings() {
+        tracing::warn!("{line}");
+    }
     if !snapshot.cluster_secret_previous.is_empty() {
         tracing::warn!(
             "cluster-secret-previous is set: the cluster bus still accepts the old secret. Remove the directive once all nodes have the new secret"

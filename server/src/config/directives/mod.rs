@@ -62,6 +62,41 @@ pub fn is_user(name: &str) -> bool {
 /// Values of Valkey or Redis that holdfast lacks: the directive, the value, and what is used instead.
 const STAND_INS: [[&str; 3]; 2] = [["log-format", "legacy", "text"], ["log-format", "logfmt", "text"]];
 
+/// The directives without effect whose absence changes what applications or scripts of an operator see. If
+/// one of them is set to another value than its default, the node warns at startup.
+const NOTICEABLE: [&str; 25] = [
+    "daemonize",
+    "log-timestamp-format",
+    "locale-collate",
+    "server_cpulist",
+    "oom-score-adj",
+    "shutdown-on-sigint",
+    "shutdown-on-sigterm",
+    "dbfilename",
+    "appendfilename",
+    "appenddirname",
+    "list-compress-depth",
+    "hash-seed",
+    "key-memory-histograms",
+    "cluster-announce-human-nodename",
+    "cluster-manual-failover-timeout",
+    "replica-serve-stale-data",
+    "replica-read-only",
+    "replica-announce-ip",
+    "replica-announce-port",
+    "replica-announced",
+    "replica-ignore-maxmemory",
+    "slowlog-entry-max-argc",
+    "slowlog-entry-max-string-len",
+    "lua-enable-deprecated-api",
+    "mptcp",
+];
+
+/// Whether users would notice that this directive has no effect, if it is not at its default.
+pub fn is_noticeable(directive: &Directive) -> bool {
+    NOTICEABLE.contains(&directive.name)
+}
+
 /// The substitute for the value in `line`, if holdfast does not support that value.
 pub fn stand_in(line: &[String]) -> Option<&'static str> {
     let [name, value] = line else { return None };
@@ -94,6 +129,14 @@ mod tests {
             proto-max-bulk-len client-query-buffer-limit client-output-buffer-limit syslog-enabled socket-mark-id";
         for name in guards.split(' ') {
             assert!(!matches!(DIRECTIVES[find(name).unwrap()].status, Status::NotNeeded(_)), "{name}");
+        }
+    }
+
+    #[test]
+    fn only_directives_without_effect_are_listed_as_noticeable() {
+        for name in NOTICEABLE {
+            let directive = &DIRECTIVES[find(name).unwrap()];
+            assert!(directive.name == name && matches!(directive.status, Status::NotNeeded(_)), "{name}");
         }
     }
 

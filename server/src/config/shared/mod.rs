@@ -8,7 +8,7 @@ use arc_swap::{ArcSwap, Cache, Guard};
 use holdfast_protocol::glob;
 use holdfast_storage::platform::locks::Mutex;
 
-use super::directives::{DIRECTIVES, Directive, Secrecy, Status, find, is_user, stand_in};
+use super::directives::{DIRECTIVES, Directive, Secrecy, Status, find, is_noticeable, is_user, stand_in};
 use super::file::{ConfigError, ConfigErrors, Line, Source, lines};
 use super::rewrite;
 use super::settings::Config;
@@ -165,6 +165,20 @@ impl SharedConfig {
     /// value that holdfast replaces with another value. These messages are logged at startup.
     pub fn not_needed(&self) -> &[String] {
         &self.not_needed
+    }
+
+    /// Returns one message for each directive that is set to a value whose missing effect users would notice.
+    /// These messages are logged as warnings at startup.
+    pub fn warnings(&self) -> Vec<String> {
+        let warning = |directive: &Directive| {
+            let Status::NotNeeded(why) = directive.status else { return None };
+            let value = self.value(directive.name).filter(|value| value != directive.default)?;
+            Some(format!(
+                "'{} {value}' has no effect: {why}. Check that nothing relies on it",
+                directive.name
+            ))
+        };
+        DIRECTIVES.iter().filter(|directive| is_noticeable(directive)).filter_map(warning).collect()
     }
 
     /// The lines that describe users. They are not checked yet.

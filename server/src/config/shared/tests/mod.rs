@@ -120,6 +120,13 @@ fn an_unknown_or_malformed_directive_is_refused_with_its_line() {
 }
 
 #[test]
+fn only_a_value_whose_missing_effect_users_would_notice_gets_a_warning() {
+    let (_directory, path) = written("slave-read-only no\ndaemonize no\nrdbcompression no\n");
+    let [warning] = &load(&[&path]).unwrap().warnings()[..] else { panic!("there must be one warning") };
+    assert!(warning.starts_with("'replica-read-only no' has no effect: "), "{warning}");
+}
+
+#[test]
 fn an_unneeded_directive_is_reported_once_with_its_origin() {
     let (_directory, path) = written("save 900 1\nsave 300 10\n");
     let config = load(&[&path, "--save", "60", "1"]).unwrap();
