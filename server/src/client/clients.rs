@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
@@ -15,6 +15,9 @@ use super::mailbox::Mailbox;
 use super::receipts::Receipts;
 use crate::platform::{self, SocketObserver};
 use crate::stats::counters::Counter;
+
+/// The address that stands for both ends of a Unix socket. It counts as local, and no TCP client has port 0.
+pub const UNIX_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// The words of a request.
 type SharedRequest = Arc<[Box<[u8]>]>;
@@ -288,6 +291,7 @@ impl ClientInfo {
             (is(&self.wait.is_waiting), 'b'),
             (is(&self.tracking.is_on), 't'),
             (is(&self.tracking.is_broadcast), 'B'),
+            (self.address == UNIX_ADDRESS, 'U'),
             (is(&self.options.readonly), 'r'),
             (is(&self.options.no_evict), 'e'),
             (is(&self.options.no_touch), 'T'),

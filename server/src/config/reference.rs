@@ -143,6 +143,7 @@ fn allowed(kind: ValueKind) -> String {
         ValueKind::Host => "a host name or an IP address".to_owned(),
         ValueKind::Hosts => "hosts, `HOST` or `HOST:PORT`".to_owned(),
         ValueKind::IpAddress => "an IP address".to_owned(),
+        ValueKind::FileMode => "0 to 777".to_owned(),
         ValueKind::Text => "text".to_owned(),
         ValueKind::KeyEvents => "letters of `Ag$lshzxeKEtmdn`".to_owned(),
     }

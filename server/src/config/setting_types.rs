@@ -67,6 +67,16 @@ impl Value for Vec<String> {
     }
 }
 
+/// The permission bits of a file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FileMode(pub u32);
+
+impl Value for FileMode {
+    fn read(text: &str) -> Option<Self> {
+        u32::from_str_radix(text, 8).ok().map(Self)
+    }
+}
+
 /// `client-output-buffer-limit`. Replicas have no limit, because they read the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct OutputLimits {

@@ -88,6 +88,12 @@ impl Config {
         if self.port == 0 { self.tls_port } else { self.port }
     }
 
+    /// Whether clients can connect without `port`, so that `port 0` disables that port. A node in a cluster
+    /// needs a port, because the other nodes and the tools identify the node by it.
+    pub fn has_other_way_in(&self) -> bool {
+        self.tls_port != 0 || !self.unixsocket.is_empty() && !self.cluster_enabled
+    }
+
     /// The member's own client port (`port` or `tls-port`) that matches `service-port` and `sentinel-port` in
     /// whether it uses TLS.
     pub fn port_beside_service(&self) -> u16 {

@@ -45,6 +45,8 @@ pub enum ValueKind {
     Hosts,
     /// Three numbers below 256, such as `7.4.0`.
     Version,
+    /// The permissions of a file, in octal.
+    FileMode,
     /// Any text.
     Text,
     /// Words, at least one of them (which may be empty).
@@ -129,6 +131,10 @@ impl ValueKind {
             Self::Version if !is_version(word) => {
                 Err("argument must be three numbers below 256, such as 7.4.0".to_owned())
             }
+            Self::FileMode => match u32::from_str_radix(word, 8) {
+                Ok(mode @ 0..=0o777) => Ok(format!("{mode:o}")),
+                _ => Err("argument must be an octal number between 0 and 777, such as 770".to_owned()),
+            },
             Self::Host if !is_host(word) => {
                 Err("Hostnames may only contain alphanumeric characters, hyphens or dots".to_owned())
             }

@@ -177,7 +177,8 @@ mod tests {
             "argument must be between 0 and 65535 inclusive; correct the value"
         );
         assert_eq!(refusal("port"), "wrong number of arguments; correct the value");
-        assert_eq!(refusal("unixsocket /s"), "not supported: clients connect by TCP; remove the line");
+        assert!(refusal("rdma-port 1").starts_with("not supported: clients connect by TCP"));
+        assert!(refusal("unixsocketperm 778").starts_with("argument must be an octal number"));
         assert_eq!(
             refusal("rename-command FLUSHALL x"),
             "not supported: commands cannot be renamed; use ACL rules to restrict them; remove the line"
@@ -229,7 +230,7 @@ mod tests {
 
     #[test]
     fn unsupported_directives_accept_their_default() {
-        for words in [["unixsocketperm", "0"], ["notify-keyspace-events", ""]] {
+        for words in [["rdma-port", "0"], ["notify-keyspace-events", ""]] {
             assert!(Values::default().add_line(&words.map(str::to_owned)).is_ok());
         }
     }

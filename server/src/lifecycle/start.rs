@@ -34,10 +34,10 @@ use crate::delivery;
 use crate::health::memory_limit;
 use crate::logging;
 use crate::metrics::{self, Endpoints};
-use crate::net::listener;
 use crate::net::ports::{self, Kind, Place};
 use crate::net::tls::Tls;
 use crate::net::workers::Workers;
+use crate::net::{listener, unix_socket};
 use crate::node::shutdown::ShutdownRequest;
 use crate::node::{BusParts, Node};
 use crate::node::{relatives, shared_settings, user_changes, without_cluster};
@@ -378,6 +378,7 @@ fn serve(
     // Bind once as a test. `service-port` opens only when there is a master to forward to, but the start
     // should fail now if the port is in use.
     service_port.0.bind()?;
+    let unix_listener = unix_socket::bind(snapshot)?;
     platform::set_source_address(bus_settings::source_address(snapshot));
     let parts = BusParts::new(users, &store);
     let settings = if snapshot.cluster_enabled { None } else { without_cluster::load(&parts.users, &store)? };
@@ -455,6 +456,15 @@ fn serve(
             let accept = |_, tls| listener::accept_on_service_port(member.clone(), tls, workers.clone());
             ports::keep_open(&member, service_port, &tls, accept).await;
         });
+        if let Some(listener) = unix_listener {
+            let node = node.clone();
+            let workers = senders.clone();
+            tokio::spawn(async move {
+                if let Err(error) = unix_socket::accept(&node, &listener, &workers).await {
+                    tracing::error!(%error, "no more connections are accepted on this address");
+                }
+            });
+        }
         tokio::spawn(long_work::watch(node.clone(), senders.clone()));
         tokio::spawn(housekeeping::once_a_second(node.clone()));
         tokio::spawn(housekeeping::take_checkpoints(node.clone(), checkpoints));

@@ -1,6 +1,8 @@
 //! The ports for clients: accepts connections and hands them to the workers in round-robin order.
 
 use std::io;
+use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -14,7 +16,7 @@ use crate::config::Config;
 use crate::config::file_limit::OWN_FILES;
 use crate::node::Node;
 use crate::node::service_state::{ServiceRoute, ServiceTarget};
-use crate::platform::{self, Bound};
+use crate::platform::{self, Bound, TcpStream};
 
 /// Whether one address of `bind` is optional, and its host.
 pub(super) fn host_of(address: &str) -> (bool, &str) {
@@ -149,38 +151,48 @@ async fn accept_as(
 ) -> io::Result<()> {
     let listener = platform::listen(listener)?;
     let local = listener.local_addr()?;
-    let next = AtomicUsize::new(0);
+    let admission = Admission { node, tls, workers, is_service_port, turn: AtomicUsize::new(0) };
     loop {
-        let (stream, address) = loop {
-            match listener.accept().await {
-                Ok(accepted) => break accepted,
-                Err(error) => {
-                    // Probably there are no file descriptors left: connected clients go on, new ones wait.
-                    tracing::warn!(%error, "a connection could not be accepted");
-                    platform::sleep_ms(100).await;
-                }
-            }
-        };
-        let has_room = platform::leaves_room_for(&stream, OWN_FILES);
-        match ConnectedClient::admit(node, address, has_room) {
+        let (stream, address) = next_connection(|| listener.accept()).await;
+        let local = stream.local_addr().unwrap_or(local);
+        if let Err(error) = platform::configure(&stream, node.config.snapshot().tcp_keepalive) {
+            tracing::debug!(%error, "a client's socket options could not be set");
+        }
+        if admission.admit(stream, address, local).is_break() {
+            return Ok(());
+        }
+    }
+}
+
+/// Admits the connections of one listener, and gives them to the workers.
+pub(super) struct Admission<'a> {
+    pub node: &'a Arc<Node>,
+    /// The clients must speak TLS with these settings.
+    pub tls: Option<&'a Tls>,
+    pub workers: &'a Workers,
+    /// The clients are served as on `service-port`.
+    pub is_service_port: bool,
+    /// Selects the next worker.
+    pub turn: AtomicUsize,
+}
+
+impl Admission<'_> {
+    /// Gives a new connection to a worker, or turns it away. Breaks if the workers have ended.
+    pub fn admit(&self, stream: TcpStream, address: SocketAddr, local: SocketAddr) -> ControlFlow<()> {
+        let Self { node, tls, workers, is_service_port, turn } = self;
+        match ConnectedClient::admit(node, address, platform::leaves_room_for(&stream, OWN_FILES)) {
             Ok(()) => {
-                let local = stream.local_addr().unwrap_or(local);
                 let now_ms = platform::wall_clock_ms();
-                let info = if is_service_port {
+                let info = if *is_service_port {
                     node.clients.connect_to_service(None, address, local, now_ms)
                 } else {
                     node.clients.connect(address, local, now_ms)
                 };
                 let client = ConnectedClient::new(node, info);
-                let keepalive_s = node.config.snapshot().tcp_keepalive;
-                if let Err(error) = platform::configure(&stream, keepalive_s) {
-                    tracing::debug!(%error, "a client's socket options could not be set");
-                }
                 let released = platform::release(stream, tls.map(Tls::current));
-                match released.map(|stream| workers.offer(&next, Accepted::Client { stream, client })) {
+                match released.map(|stream| workers.offer(turn, Accepted::Client { stream, client })) {
                     Ok(true) => {}
-                    // The workers have ended.
-                    Ok(false) => return Ok(()),
+                    Ok(false) => return ControlFlow::Break(()),
                     // Other connections are not affected.
                     Err(error) => {
                         tracing::warn!(%error, "an accepted connection could not be given to a worker thread")
@@ -194,6 +206,21 @@ async fn accept_as(
                 if let Err(error) = platform::write_at_once(stream, text.as_bytes()) {
                     tracing::debug!(%error, "could not send the error reply to a rejected client");
                 }
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Calls `accept` until it returns a connection.
+pub(super) async fn next_connection<T, F: Future<Output = io::Result<T>>>(accept: impl Fn() -> F) -> T {
+    loop {
+        match accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => {
+                // Probably there are no file descriptors left: connected clients continue, and new ones wait.
+                tracing::warn!(%error, "a connection could not be accepted");
+                platform::sleep_ms(100).await;
             }
         }
     }

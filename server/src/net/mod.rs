@@ -17,3 +17,5 @@ pub mod tls;
 pub(crate) mod listener;
 /// Reopens the ports when CONFIG SET changes their addresses.
 pub(crate) mod ports;
+/// The Unix socket for clients.
+pub(crate) mod unix_socket;

@@ -51,8 +51,8 @@ impl Place {
         Self {
             kind,
             addresses: config.bind.clone(),
-            // `port 0` without TLS lets the system choose.
-            port: Some(port).filter(|port| *port != 0 || kind == Kind::Plain && config.tls_port == 0),
+            // If there is no other way in, `port 0` lets the system choose.
+            port: Some(port).filter(|port| *port != 0 || kind == Kind::Plain && !config.has_other_way_in()),
             backlog: i32::try_from(config.tcp_backlog).unwrap_or(i32::MAX),
             speaks_tls: kind != Kind::Plain && config.tls_port != 0,
         }
@@ -133,7 +133,7 @@ pub fn check_change(old: &Config, new: &Config) -> Result<(), String> {
     if old.has_same_ports(new) {
         return Ok(());
     }
-    if new.any_port() == 0 {
+    if new.port == 0 && !new.has_other_way_in() {
         return Err("port and tls-port would both be 0, and no client could connect".into());
     }
     new.check_replica_set()?;

@@ -7,6 +7,8 @@ mod tls_stream;
 /// Clients' sockets of the operating system.
 #[cfg(not(feature = "simulation"))]
 mod real;
+/// A listening Unix socket.
+pub mod unix_listener;
 /// Clients' sockets of a simulated world.
 #[cfg(feature = "simulation")]
 mod simulated;

@@ -136,15 +136,22 @@ impl SocketObserver {
         self.ask(is_closed_by_peer).unwrap_or(true)
     }
 
-    /// The number of written bytes that the client's TCP has not acknowledged yet.
+    /// The number of written bytes that the client's TCP has not acknowledged yet. On a Unix socket, this is
+    /// at least the number of bytes that the client has not read.
     pub fn unacknowledged_bytes(&self) -> usize {
-        self.ask(unacknowledged_bytes).unwrap_or(usize::MAX)
+        // A Unix socket also reports 0 after the client has closed it with unread bytes. The error that shows
+        // this is set first, so it must be checked afterwards.
+        let ask = |socket: &TcpStream| {
+            let bytes = unacknowledged_bytes(socket);
+            (!has_error(socket)).then_some(bytes)
+        };
+        self.ask(ask).flatten().unwrap_or(usize::MAX)
     }
 
     /// Whether the connection has not been reset. TCP resets a connection when the client closes it with
     /// unread bytes, or receives bytes after its close.
     pub fn is_intact(&self) -> bool {
-        self.ask(|socket| socket.peer_addr().is_ok()).unwrap_or(false)
+        self.ask(|socket| SockRef::from(socket).peer_addr().is_ok() && !has_error(socket)).unwrap_or(false)
     }
 
     /// Copies the first unread bytes, leaves them in the socket, and returns their number. 0 under TLS.
@@ -170,6 +177,13 @@ fn unacknowledged_bytes(socket: &TcpStream) -> usize {
     // SAFETY: the descriptor is open while `socket` is borrowed, and this request writes one int to `bytes`.
     let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
     usize::try_from(bytes).ok().filter(|_| result == 0).unwrap_or(0)
+}
+
+/// Whether the connection has an error that no read or write has reported yet.
+fn has_error(socket: &TcpStream) -> bool {
+    let mut polled = [PollFd::new(socket, PollFlags::empty())];
+    rustix::event::poll(&mut polled, Some(&Timespec::default())).is_ok()
+        && polled[0].revents().contains(PollFlags::ERR)
 }
 
 fn is_closed_by_peer(socket: &TcpStream) -> bool {
@@ -231,6 +245,16 @@ pub fn limit_buffers(stream: &TcpStream, bytes: usize) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_send_buffer_size(bytes)?;
     socket.set_recv_buffer_size(bytes)
+}
+
+/// Lets a connection of a Unix socket pass for a TCP connection. Both are read and written with the same
+/// system calls, so the request path needs no second case. Only the addresses and the TCP options of the
+/// result cannot be used.
+///
+/// # Errors
+/// The operating system's error.
+pub fn stream_of_unix_socket(stream: tokio::net::UnixStream) -> io::Result<TcpStream> {
+    TcpStream::from_std(std::os::fd::OwnedFd::from(stream.into_std()?).into())
 }
 
 /// Writes a few bytes to a new connection, without waiting, and closes it.

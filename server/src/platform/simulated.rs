@@ -125,6 +125,14 @@ pub fn limit_buffers(_stream: &TcpStream, _bytes: usize) -> io::Result<()> {
     Ok(())
 }
 
+/// Fails, because a simulated world has no Unix sockets.
+///
+/// # Errors
+/// Always.
+pub fn stream_of_unix_socket(_stream: tokio::net::UnixStream) -> io::Result<TcpStream> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// Writes a few bytes to a new connection, without waiting, and closes it.
 ///
 /// # Errors

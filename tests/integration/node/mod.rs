@@ -4,3 +4,4 @@ mod crash_recovery;
 mod damage_repair;
 mod data_directories;
 mod standalone;
+mod unix_socket;

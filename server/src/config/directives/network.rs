@@ -8,7 +8,7 @@ const ONE_CERTIFICATE: &str =
     "a node always presents tls-cert-file to other nodes, also on outgoing connections";
 const CIPHERS: &str = "holdfast offers only safe ciphers";
 const NO_RESUMPTION: &str = "TLS sessions are never resumed, so every connection's certificate is checked";
-const TCP: &str = "clients connect by TCP";
+const TCP: &str = "clients connect by TCP or by a Unix socket";
 const ACCEPTS: &str = "new connections are always accepted immediately";
 
 directives! {
@@ -21,7 +21,8 @@ directives! {
     protected_mode: bool = flag("protected-mode", "yes"),
     /// The port for clients. 0 means any free port.
     port: u16 = integer("port", 0, 65535, "6379").protected()
-        .note("If a `tls-port` is set, 0 disables this port. In Redis, 0 always disables it. `CONFIG SET` \
+        .note("If a `tls-port` is set, or a `unixsocket` on a lone node, 0 disables this port. In Redis, 0 \
+            always disables it. `CONFIG SET` \
             does not move the bus, and stores the bus's current port in `cluster-port`; `cluster-seeds` keep \
             the old port. A relative `metrics-port` changes at the next start."),
     /// Maximum number of connections that may wait to be accepted.
@@ -58,9 +59,15 @@ directives! {
     /// Maximum memory for the requests and replies of all clients. Above this limit the largest clients are
     /// disconnected. 0 means no limit.
     maxmemory_clients: MemoryShare = row("maxmemory-clients", ValueKind::MemoryOrPercent, "0"),
-    text("unixsocket", "").unsupported(TCP),
-    text("unixsocketperm", "0").unsupported(TCP),
-    text("unixsocketgroup", "").unsupported(TCP),
+    /// The path of a Unix socket for clients. An empty value means that there is no such socket.
+    unixsocket: String = text("unixsocket", "").fixed()
+        .note("On a member of a replica set, the socket behaves like `service-port`. CLIENT LIST shows its \
+            clients with the address `127.0.0.1:0` and the flag `U`."),
+    /// The permissions of the Unix socket, in octal, such as 770. A client needs the permission to write.
+    unixsocketperm: FileMode = row("unixsocketperm", ValueKind::FileMode, "0").fixed()
+        .note("0 means that only the node's own user can connect."),
+    text("unixsocketgroup", "")
+        .unsupported("put the socket into a directory that has the wanted group and the set-group-ID bit"),
     count("rdma-port", "0").unsupported(TCP),
     row("rdma-bind", ValueKind::Words, "").fixed().not_needed(TCP),
     memory("rdma-rx-size", "1048576").not_needed(TCP),
