@@ -1,6 +1,7 @@
 //! Hash fields that expire: HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HEXPIRETIME HPEXPIRETIME
 //! HPERSIST HSETEX HGETEX, and HGETDEL.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use foldhash::HashSet;
@@ -56,24 +57,34 @@ impl<'f> DistinctFields<'f> {
 
 type ArgSlice<'r, 'a> = &'r [&'a [u8]];
 
-/// Splits the arguments from `arguments[first]` on: the options before `FIELDS numfields`, and the fields
-/// after it. A field takes `width` arguments.
+/// Splits the arguments from `arguments[first]` on into the options, and the fields that follow
+/// `FIELDS numfields`. A field takes `width` arguments. As in Redis 8.4, options may also follow the fields.
 fn around_fields<'r, 'a>(
     arguments: &'r [&'a [u8]],
     first: usize,
     width: usize,
-) -> CommandResult<(ArgSlice<'r, 'a>, ArgSlice<'r, 'a>)> {
+) -> CommandResult<(Cow<'r, [&'a [u8]]>, ArgSlice<'r, 'a>)> {
+    const OPTIONS: [&str; 12] =
+        ["EX", "PX", "EXAT", "PXAT", "KEEPTTL", "PERSIST", "NX", "XX", "GT", "LT", "FNX", "FXX"];
     let args = arguments.get(first..).unwrap_or_default();
     let index = args.iter().position(|word| is(word, "FIELDS")).ok_or(CommandError::Syntax)?;
-    let (before, [_fields, count, fields @ ..]) = args.split_at(index) else {
+    let (before, [_fields, count, rest @ ..]) = args.split_at(index) else {
         return Err(CommandError::Syntax);
     };
     let count = integer(count).ok().and_then(|count| usize::try_from(count).ok()).filter(|&count| count > 0);
-    if count.and_then(|count| count.checked_mul(width)) != Some(fields.len()) {
-        let text = "ERR numfields should be greater than 0 and match the provided number of fields";
-        return Err(CommandError::Text(text.into()));
+    match count.and_then(|count| rest.split_at_checked(count.checked_mul(width)?)) {
+        Some((fields, [])) => Ok((before.into(), fields)),
+        Some((fields, after)) if OPTIONS.iter().any(|option| is(after[0], option)) => {
+            Ok(([before, after].concat().into(), fields))
+        }
+        _ => Err(wrong_count()),
     }
-    Ok((before, fields))
+}
+
+fn wrong_count() -> CommandError {
+    CommandError::Text(
+        "ERR numfields should be greater than 0 and match the provided number of fields".into(),
+    )
 }
 
 /// The fields of a command that has nothing between its key and FIELDS.
@@ -82,7 +93,8 @@ fn only_fields<'r, 'a>(arguments: &'r [&'a [u8]]) -> CommandResult<ArgSlice<'r, 
         let text = "ERR Mandatory argument FIELDS is missing or not at the right position";
         return Err(CommandError::Text(text.into()));
     }
-    Ok(around_fields(arguments, 2, 1)?.1)
+    let (options, fields) = around_fields(arguments, 2, 1)?;
+    if options.is_empty() { Ok(fields) } else { Err(wrong_count()) }
 }
 
 /// `HEXPIRE key seconds [NX|XX|GT|LT] FIELDS numfields field [field …]`
@@ -116,7 +128,7 @@ fn expire(
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
     let (conditions, fields) = around_fields(arguments, 3, 1)?;
-    let condition = Condition::parse(conditions)?;
+    let condition = Condition::parse(&conditions)?;
     let base_ms = if absolute { 0 } else { data.now_ms() as i64 };
     let number = integer(arguments[2])?;
     let at_ms = number.checked_mul(unit_ms).and_then(|ms| ms.checked_add(base_ms)).filter(|_| number >= 0);
@@ -227,7 +239,7 @@ pub fn hgetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
     let (args, fields) = around_fields(arguments, 2, 1)?;
-    let options = SetOptions::parse(args, AllowedOptions::GetEx)?;
+    let options = SetOptions::parse(&args, AllowedOptions::GetEx)?;
     let at_ms = options.time.map(|time| time.at_ms_or_now(data.now_ms(), "hgetex")).transpose()?;
     let hash = data.hash(key)?;
     // If the new expiry time is in the past, each field is deleted when the command first names it.

@@ -338,6 +338,15 @@ fn fields_are_set_read_and_taken_with_their_expiry() {
         HSETEX h EX 1 FIELDS 1 a 1 b => ERR numfields should be greater than 0 and match the provided number of fields
         HSETEX h EX 1 PX 1 FIELDS 1 a 1 => ERR syntax error
         HSETEX h FNX FXX FIELDS 1 a 1 => ERR syntax error
+        HSETEX late FNX FIELDS 1 EX 1 EX 60 => 1
+        HEXPIRE late 90 FIELDS 1 EX NX => [0]
+        HTTL late FIELDS 1 EX => [60]
+        HGETEX late FIELDS 1 EX PERSIST => [1]
+        HTTL late FIELDS 1 EX => [-1]
+        HTTL late FIELDS 1 EX NX => ERR numfields should be greater than 0 and match the provided number of fields
+        HSETEX late EX FIELDS 1 a 1 60 => ERR numfields should be greater than 0 and match the provided number of fields
+        HSETEX late EX 1 FIELDS 1 a 1 PX 2 => ERR syntax error
+        DEL late => 1
         HSETEX h EX -1 FIELDS 1 a 1 => ERR invalid expire time in 'hsetex' command
         HGETEX h KEEPTTL FIELDS 1 a => ERR syntax error
         HTTL h 1 a b => ERR Mandatory argument FIELDS is missing or not at the right position

@@ -7,7 +7,7 @@ mod misses;
 use std::cell::RefCell;
 
 use holdfast_ids::DatabaseId;
-use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::command_table::arguments::{integer, is};
 use holdfast_protocol::command_table::{CommandId, keys};
 use holdfast_protocol::resp::Arguments;
 use holdfast_replication::Published;
@@ -133,8 +133,12 @@ impl KeyEventListener for Recorder {
         state.keeps_expiry = match state.command {
             Some(CommandId::Hincrby | CommandId::Hincrbyfloat) => true,
             Some(CommandId::Hsetex) => {
-                let mut options = request.iter().skip(2).take_while(|word| !is(word, "FIELDS"));
-                options.any(|word| is(word, "KEEPTTL"))
+                let before = request.iter().skip(2).take_while(|word| !is(word, "FIELDS"));
+                let count_at = before.clone().count() + 3;
+                let count =
+                    request.get(count_at).and_then(|count| usize::try_from(integer(count).ok()?).ok());
+                let after = request.iter().skip(count_at + 1).skip(count.unwrap_or(0).saturating_mul(2));
+                before.chain(after).any(|word| is(word, "KEEPTTL"))
             }
             _ => false,
         };
