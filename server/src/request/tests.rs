@@ -681,3 +681,14 @@ fn nothing_is_read_while_slots_are_loaded_again() {
     });
     assert_eq!(client.call("LLEN list"), "1");
 }
+
+#[test]
+fn cjson_keeps_empty_arrays_only_in_the_script_that_asks_for_it() {
+    const AGAIN: &str = "return(cjson.encode(cjson.decode('[[],{},[1,[]]]')))";
+    let test = TestNode::standalone();
+    let mut client = test.client();
+    let mut run = |script: &str| client.call(&format!("EVAL {script} 0"));
+    assert_eq!(run(&format!("cjson.decode_array_with_array_mt(true);{AGAIN}")), "[[],{},[1,[]]]");
+    assert_eq!(run(AGAIN), "[{},{},[1,{}]]");
+    assert_eq!(run("return(cjson.encode(setmetatable({a=1},{__is_cjson_array=true})))"), "[]");
+}

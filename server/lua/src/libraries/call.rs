@@ -340,6 +340,41 @@ impl<'c> Call<'c> {
         unsafe { ffi::lua_createtable(self.state, 0, 0) }
     }
 
+    /// Pushes an empty table that has a new metatable, in which the field `mark` is `true`.
+    pub fn push_marked_table(&mut self, mark: &[u8]) {
+        self.push_table();
+        self.push_table();
+        self.push(Value::Text(mark));
+        self.push(Value::Boolean(true));
+        self.set_field();
+        self.take_for_table(1);
+        // SAFETY: the table and its metatable are on top of the stack.
+        unsafe { ffi::lua_setmetatable(self.state, -2) };
+    }
+
+    /// The result of Lua's operator `#` for a table.
+    pub fn length_of(&self, table: Table<'_>) -> c_int {
+        // SAFETY: the table is on the stack.
+        c_int::try_from(unsafe { ffi::lua_rawlen(self.state, table.0) }).unwrap_or(c_int::MAX)
+    }
+
+    /// Whether the table has a metatable in which the field `mark` is neither nil nor `false`.
+    pub fn is_marked(&self, table: Table<'_>, mark: &[u8]) -> bool {
+        self.make_room(2);
+        // SAFETY: the stack has room for the metatable and for the key, which its value replaces. A raw
+        // access runs no code of the script.
+        unsafe {
+            if ffi::lua_getmetatable(self.state, table.0) == 0 {
+                return false;
+            }
+            push_string(self.state, mark);
+            ffi::lua_rawget(self.state, -2);
+            let is_marked = ffi::lua_toboolean(self.state, -1) != 0;
+            ffi::lua_settop(self.state, -3);
+            is_marked
+        }
+    }
+
     #[inline]
     fn begin_push(&mut self) {
         self.step();

@@ -1,6 +1,6 @@
 //! `cjson.decode`. As in lua-cjson, strings are bytes and need not be UTF-8.
 
-use super::settings::Settings;
+use super::settings::{ARRAY_MARK, Settings};
 use crate::libraries::call::{Call, Outcome, Value, fail, fail_at_own_limit};
 
 /// Deepest nesting of lists and objects, whatever limit a script sets. Each open level takes up to two places
@@ -205,8 +205,12 @@ impl Reader<'_> {
                 Token::Null => call.push(Value::Null),
                 Token::ObjectBegin | Token::ListBegin => {
                     self.check_depth(depth + 1)?;
-                    call.push_table();
                     let is_list = matches!(token, Token::ListBegin);
+                    if is_list && self.settings.marks_arrays {
+                        call.push_marked_table(ARRAY_MARK);
+                    } else {
+                        call.push_table();
+                    }
                     (token, position) = self.next();
                     if !matches!((is_list, token), (true, Token::ListEnd) | (false, Token::ObjectEnd)) {
                         next_indexes[depth] = if is_list { 1 } else { OBJECT };

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::ops::ControlFlow;
 
-use super::settings::{Invalid, Settings};
+use super::settings::{ARRAY_MARK, Invalid, Settings};
 use crate::libraries::call::{Call, Outcome, Table, Value, check_length, fail, fail_at_own_limit};
 use crate::numbers::write_general;
 
@@ -95,7 +95,8 @@ impl Writer<'_, '_> {
         }
         // Each element is followed by a comma, and the closing bracket replaces the last one.
         let call = self.call;
-        let length = self.length(table)?;
+        let length =
+            if call.is_marked(table, ARRAY_MARK) { Some(call.length_of(table)) } else { self.length(table)? };
         self.out.push(if length.is_some() { b'[' } else { b'{' });
         match length {
             Some(length) => call.elements(table, length, |element| self.element(element, depth))?,

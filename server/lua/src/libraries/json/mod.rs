@@ -54,7 +54,7 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> mlua::Result<Table> 
 type Choose = fn(&mut Settings, &SettingArguments<'_>) -> mlua::Result<MultiValue>;
 
 /// Functions that change a setting and return its value: (name, maximum number of arguments, implementation).
-const SETTING_FUNCTIONS: [(&str, usize, Choose); 7] = [
+const SETTING_FUNCTIONS: [(&str, usize, Choose); 8] = [
     ("encode_sparse_array", 3, |settings, given| {
         let converts = given.flag(0, &mut settings.converts_sparse)?;
         let ratio = given.number(1, &mut settings.sparse_ratio, 0, INTEGER_MAX)?;
@@ -85,6 +85,9 @@ const SETTING_FUNCTIONS: [(&str, usize, Choose); 7] = [
             Invalid::WriteNull => "null".into_lua_multi(given.lua),
             other => (other == Invalid::Write).into_lua_multi(given.lua),
         }
+    }),
+    ("decode_array_with_array_mt", 1, |settings, given| {
+        given.flag(0, &mut settings.marks_arrays)?.into_lua_multi(given.lua)
     }),
     ("decode_invalid_numbers", 1, |settings, given| {
         given.flag(0, &mut settings.decodes_invalid)?.into_lua_multi(given.lua)

@@ -1,5 +1,8 @@
 //! The settings of `cjson` that a script may change.
 
+/// A table is a JSON array, even an empty one, if this field of its metatable is true.
+pub(super) const ARRAY_MARK: &[u8] = b"__is_cjson_array";
+
 /// What to do with numbers that JSON does not have (NaN and infinity).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Invalid {
@@ -26,6 +29,8 @@ pub struct Settings {
     pub(super) encode_invalid: Invalid,
     /// Whether the decoder accepts numbers that are not valid JSON: `nan`, `inf`, and hexadecimal numbers.
     pub(super) decodes_invalid: bool,
+    /// Whether the decoder gives each array the [`ARRAY_MARK`].
+    pub(super) marks_arrays: bool,
 }
 
 impl Default for Settings {
@@ -40,6 +45,7 @@ impl Default for Settings {
             keeps_buffer: true,
             encode_invalid: Invalid::Refuse,
             decodes_invalid: true,
+            marks_arrays: false,
         }
     }
 }
