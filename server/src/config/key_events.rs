@@ -5,14 +5,17 @@ use std::fmt;
 /// Letters that `A` stands for.
 const ALL: &str = "g$lshzxetd";
 /// All letters, in the order in which Redis shows them.
-const LETTERS: &str = "g$lshzxetdnKEm";
-/// The bits of `K` and `E`.
-const CHANNELS: u16 = 0b11 << 11;
-const _: () = assert!(LETTERS.as_bytes()[11] == b'K' && LETTERS.as_bytes()[12] == b'E');
+/// The class `a` is that of Redis's arrays, so it has no events in holdfast.
+const LETTERS: &str = "g$lshzxetdanocKEmSTIV";
+/// The bits of `S`, `T`, `I` and `V`, which name the channels for events with the fields of a hash.
+const FIELD_CHANNELS: u32 = 0b1111 << 17;
+/// The bits of all letters that name channels: `K`, `E`, and those of [`FIELD_CHANNELS`].
+const CHANNELS: u32 = 0b11 << 14 | FIELD_CHANNELS;
+const _: () = assert!(LETTERS.as_bytes()[14] == b'K' && LETTERS.as_bytes()[17] == b'S');
 
 /// The classes of messages that are sent, each a letter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct KeyEvents(u16);
+pub struct KeyEvents(u32);
 
 impl KeyEvents {
     /// Parses the letters. Returns `None` if one of the letters is unknown.
@@ -25,7 +28,7 @@ impl KeyEvents {
         })
     }
 
-    fn bit(letter: char) -> Option<u16> {
+    fn bit(letter: char) -> Option<u32> {
         LETTERS.find(letter).map(|index| 1 << index)
     }
 
@@ -34,11 +37,16 @@ impl KeyEvents {
         Self::bit(letter).is_some_and(|bit| self.0 & bit != 0)
     }
 
-    /// Whether any message is sent. That needs `K` or `E`, which name the channels; the other letters name
-    /// the events.
+    /// Whether any message is sent. That needs a letter that names channels, such as `K` or `E`. The other
+    /// letters name the events.
     pub fn are_sent(self) -> bool {
         // Every request calls this, so it has to be cheap.
         self.0 & CHANNELS != 0
+    }
+
+    /// Whether any message names the fields of a hash.
+    pub fn name_fields(self) -> bool {
+        self.0 & FIELD_CHANNELS != 0
     }
 }
 

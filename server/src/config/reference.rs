@@ -145,7 +145,7 @@ fn allowed(kind: ValueKind) -> String {
         ValueKind::IpAddress => "an IP address".to_owned(),
         ValueKind::FileMode => "0 to 777".to_owned(),
         ValueKind::Text => "text".to_owned(),
-        ValueKind::KeyEvents => "letters of `Ag$lshzxeKEtmdn`".to_owned(),
+        ValueKind::KeyEvents => "letters of `Ag$lshzxeKEtmdnocaSTIV`".to_owned(),
     }
 }
 

@@ -121,7 +121,7 @@ impl ValueKind {
                 .ok_or_else(|| format!("argument(s) must be one of the following: {}", names.join(", "))),
             Self::KeyEvents => KeyEvents::parse(word)
                 .map(|events| events.to_string())
-                .ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_owned()),
+                .ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.".to_owned()),
             Self::IpAddress if !word.is_empty() && word.parse::<IpAddr>().is_err() => {
                 Err("argument must be an IP address".to_owned())
             }

@@ -2,6 +2,7 @@
 
 use holdfast_ids::{DatabaseId, SlotId};
 
+use crate::keyspace::Keyspace;
 use crate::mutation::Mutation;
 
 /// A subscriber to every change of the slots, whether made by a local command or by a replicated record. The
@@ -21,6 +22,12 @@ pub trait ChangeObserver: Send + Sync {
 pub trait KeyEventListener {
     /// A request begins. The calls that follow report its effects.
     fn begins(&self, request: &[&[u8]]);
+
+    /// Called before a mutation is applied to `keys`. The mutation may turn out to change nothing.
+    fn will_change(&self, _keys: &Keyspace, _mutation: &Mutation<'_>) {}
+
+    /// Called after a mutation has changed `keys`, just before [`Self::changed`].
+    fn has_changed(&self, _keys: &Keyspace, _mutation: &Mutation<'_>) {}
 
     /// Called after a mutation has changed something. `is_new` says whether the number of keys has grown by
     /// one. `is_there` says whether the mutation's key exists now.

@@ -335,3 +335,66 @@ fn no_keyspace_events_are_published_by_default() {
     client.call(&["PUBLISH", "end", "end"]);
     assert_eq!(subscriber.read().expect("a message").flat(), "pmessage * end end");
 }
+
+/// Runs each command on an empty database after `setup`, and returns the messages that it causes.
+fn messages_of(node: &Node, classes: &str, setup: &[&str], commands: &[&str]) -> Vec<String> {
+    let (mut client, mut subscriber) = (node.client(), node.client());
+    subscriber.call_line("PSUBSCRIBE *");
+    let mut messages = Vec::new();
+    for command in commands {
+        client.call(&["CONFIG", "SET", "notify-keyspace-events", ""]);
+        client.run_all(&[&["FLUSHALL"], setup].concat());
+        client.run_all(&[
+            &format!("CONFIG SET notify-keyspace-events {classes}"),
+            command,
+            "PUBLISH end end",
+        ]);
+        let received = std::iter::repeat_with(|| subscriber.read().expect("a message").flat());
+        messages.extend(
+            received.take_while(|text| !text.ends_with("end end")).map(|text| format!("{command}: {text}")),
+        );
+    }
+    messages
+}
+
+#[test]
+fn the_events_for_overwritten_keys_and_for_fields_equal_those_of_redis_8() {
+    let redis = Node::temporary_peer(
+        &holdfast_harness::peers::newest_redis().expect(".ci/install has installed Redis 8"),
+        &[],
+    );
+    let holdfast = Node::temporary(BINARY, &[]);
+    let assert_same = |classes, setup: &[&str], commands: &[&str]| {
+        let expected = messages_of(&redis, classes, setup, commands);
+        assert!(expected.len() >= commands.len() / 2, "{expected:?}");
+        assert_eq!(messages_of(&holdfast, classes, setup, commands), expected);
+    };
+    let overwrites = [
+        "SET d x",
+        "SET d 5 EX 100",
+        "MSET d x other y",
+        "RENAME s d",
+        "RENAME {d}s d",
+        "COPY s d REPLACE",
+        "BITOP NOT d s",
+        "SUNIONSTORE d set",
+        "SINTERSTORE d none",
+        "SORT set ALPHA STORE d",
+        "APPEND s x",
+        "INCR s",
+        "RENAME s other",
+    ];
+    for old in ["SET d 1", "SADD d a"] {
+        assert_same("EAoc", &[old, "SET s 2", "SET {d}s 2", "SADD set b"], &overwrites);
+    }
+    let fields = [
+        "HSET h a 3 new 4",
+        "HINCRBY h a 1",
+        "HDEL h a none a",
+        "HEXPIRE h 100 FIELDS 2 a none",
+        "HGETDEL h FIELDS 1 a",
+        "HSETEX h EX 100 FIELDS 2 a 1 c 2",
+        "SADD set a",
+    ];
+    assert_same("hsSTIV", &["HSET h a 1 bb 2"], &fields);
+}

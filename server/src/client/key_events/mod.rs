@@ -2,7 +2,10 @@
 //! `__keyspace@<database>__:<key>` and `__keyevent@<database>__:<event>`. Only clients of this node get them,
 //! as in Redis.
 
+mod event;
 mod misses;
+mod overwrites;
+mod fields;
 
 use std::cell::RefCell;
 
@@ -11,21 +14,16 @@ use holdfast_protocol::command_table::arguments::{integer, is};
 use holdfast_protocol::command_table::{CommandId, keys};
 use holdfast_protocol::resp::Arguments;
 use holdfast_replication::Published;
+use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::mutation::{DeleteReason, Expiry, ListEnd, Mutation};
 use holdfast_storage::mutations_of;
 use holdfast_storage::slots::KeyEventListener;
 
+use self::event::Event;
 use self::misses::Misses;
+use self::overwrites::{Overwrite, Overwrites, stores};
 use super::message_queue::Publication;
 use crate::config::{Config, KeyEvents};
-
-/// One event of one key.
-struct Event {
-    class: char,
-    name: &'static str,
-    database: DatabaseId,
-    key: Box<[u8]>,
-}
 
 /// The class of a placeholder [`Event`]. It is not a keyspace event, but marks where a published message
 /// belongs in the order of the events.
@@ -54,6 +52,9 @@ struct State {
     /// The present command is an INCREX with BYFLOAT.
     adds_float: bool,
     misses: Misses,
+    overwrites: Overwrites,
+    /// The fields of a hash that the present mutation changes, if any message names them.
+    fields: Vec<Box<[u8]>>,
     events: Vec<Event>,
     /// How many of `events` come from commands before the present one.
     earlier: usize,
@@ -88,8 +89,9 @@ impl Recorder {
         state.earlier = 0;
         let events = std::mem::take(&mut state.events);
         let mut publications = Vec::with_capacity(events.len());
-        for Event { class, name, database, key } in events {
-            if class == PUBLISHED {
+        for event in events {
+            let Event { class, name, database, key, .. } = &event;
+            if *class == PUBLISHED {
                 publications.extend(published.next());
                 continue;
             }
@@ -99,11 +101,12 @@ impl Recorder {
                 publications.push(Publication::local(published));
             };
             if self.wanted.has('K') {
-                publish([format!("__keyspace@{database}__:").as_bytes(), &key].concat(), name.as_bytes());
+                publish([format!("__keyspace@{database}__:").as_bytes(), key].concat(), name.as_bytes());
             }
             if self.wanted.has('E') {
-                publish(format!("__keyevent@{database}__:{name}").into_bytes(), &key);
+                publish(format!("__keyevent@{database}__:{name}").into_bytes(), key);
             }
+            fields::publish(&event, self.wanted, publish);
         }
         publications.extend(published);
         publications
@@ -111,8 +114,22 @@ impl Recorder {
 
     fn note(&self, state: &mut State, class: char, name: &'static str, database: DatabaseId, key: &[u8]) {
         if self.wanted.has(class) {
-            state.events.push(Event { class, name, database, key: key.into() });
+            let fields = if class == 'h' { state.fields.clone() } else { Vec::new() };
+            state.events.push(Event { class, name, database, key: key.into(), fields });
         }
+    }
+
+    fn note_overwrite(&self, state: &mut State, database: DatabaseId) {
+        if let Some(Overwrite { key, changes_type }) = state.overwrites.latest.take() {
+            self.note(state, 'o', "overwritten", database, &key);
+            if changes_type {
+                self.note(state, 'c', "type_changed", database, &key);
+            }
+        }
+    }
+
+    fn wants_overwrites(&self) -> bool {
+        self.wanted.has('o') || self.wanted.has('c')
     }
 }
 
@@ -123,6 +140,7 @@ impl KeyEventListener for Recorder {
         state.earlier = state.events.len();
         state.has_set_fields = false;
         state.has_deleted = false;
+        state.overwrites = Overwrites::default();
         state.sets_group_id =
             state.command == Some(CommandId::Xgroup) && request.get(1).is_some_and(|word| is(word, "SETID"));
         state.sorted_set_event = state.command.map_or("zadd", |id| sorted_set_event(id, request));
@@ -144,6 +162,23 @@ impl KeyEventListener for Recorder {
         };
     }
 
+    fn will_change(&self, keys: &Keyspace, mutation: &Mutation<'_>) {
+        let state = &mut *self.state.borrow_mut();
+        if self.wants_overwrites() {
+            state.overwrites.will_change(keys, mutation);
+        }
+        if self.wanted.name_fields() {
+            state.fields = fields::changed_by(mutation, keys);
+        }
+    }
+
+    fn has_changed(&self, keys: &Keyspace, mutation: &Mutation<'_>) {
+        let state = &mut *self.state.borrow_mut();
+        if self.wants_overwrites() {
+            state.overwrites.has_changed(state.command, keys, mutation);
+        }
+    }
+
     fn changed(&self, database: DatabaseId, mutation: &Mutation<'_>, is_new: bool, exists: bool) {
         let state = &mut *self.state.borrow_mut();
         let moves = matches!(
@@ -158,10 +193,18 @@ impl KeyEventListener for Recorder {
         } else {
             self.note_change(state, database, mutation, is_new, exists);
         }
+        self.note_overwrite(state, database);
+        state.fields.clear();
     }
 
     fn published(&self) {
-        let place = Event { class: PUBLISHED, name: "", database: DatabaseId::ZERO, key: Box::default() };
+        let place = Event {
+            class: PUBLISHED,
+            name: "",
+            database: DatabaseId::ZERO,
+            key: Box::default(),
+            fields: Vec::new(),
+        };
         self.state.borrow_mut().events.push(place);
     }
 
@@ -188,8 +231,7 @@ impl Recorder {
         let command = state.command;
         let sorted_set_event = state.sorted_set_event;
         let name = command.map_or("", |id| id.spec().name);
-        let stores = name.ends_with("store")
-            || matches!(command, Some(CommandId::Sort | CommandId::Georadius | CommandId::Georadiusbymember));
+        let stores = stores(command);
         let is_deletion = matches!(mutation, Mutation::Delete { reason: DeleteReason::Command, .. });
         let is_replaced = std::mem::replace(&mut state.has_deleted, is_deletion) && stores && !is_deletion;
         if is_replaced {
@@ -214,6 +256,10 @@ impl Recorder {
             }
             _ if is_new && !is_replaced => self.note(state, 'n', "new", database, key),
             _ => {}
+        }
+        // For RENAME, COPY and RESTORE, Redis sends these events after the command's own event.
+        if !matches!(mutation, Mutation::Rename { .. } | Mutation::Copy { .. } | Mutation::Restore { .. }) {
+            self.note_overwrite(state, database);
         }
         state.has_set_fields |= matches!(mutation, Mutation::HashSet { .. });
         let (class, event) = match mutation {

@@ -446,10 +446,12 @@ fn apply_and_notify(
     listener: &dyn KeyEventListener,
 ) -> Result<Applied, ApplyError> {
     let keys_before = slot.keyspace(database).len();
+    listener.will_change(slot.keyspace(database), mutation);
     let applied = slot.apply_by(database, mutation, change)?;
     if applied.changed > 0 {
         let keys = slot.keyspace(database);
         let is_there = mutation.key().is_some_and(|key| keys.entry_and_size(key).is_some());
+        listener.has_changed(keys, mutation);
         listener.changed(database, mutation, keys.len() > keys_before, is_there);
     }
     Ok(applied)

@@ -267,9 +267,14 @@ impl LockedSlots<'_> {
             0 => Mutation::Persist { key: key.into() },
             at_ms => Mutation::ExpireAt { key: key.into(), at_ms },
         })?;
+        // For keyspace events, and for pops that could still be undone, this change counts as a RESTORE.
+        let restore = Mutation::Restore { key: key.into(), value: b""[..].into(), expiry: Expiry::Clear };
+        let position = self.position_of_key(key);
+        self.listener
+            .inspect(|listener| listener.will_change(self.held[position].slot.keyspace(home), &restore));
         if self.mutate(&Mutation::Move { key: key.into(), to_database: home })?.changed > 0 {
-            // For keyspace events, and for pops that could still be undone, this change counts as a RESTORE.
-            let restore = Mutation::Restore { key: key.into(), value: b""[..].into(), expiry: Expiry::Clear };
+            self.listener
+                .inspect(|listener| listener.has_changed(self.held[position].slot.keyspace(home), &restore));
             self.listener.inspect(|listener| listener.changed(home, &restore, !exists, true));
             self.in_database(home, |data| data.make_pops_final(key))?;
         }
