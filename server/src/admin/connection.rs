@@ -226,7 +226,7 @@ mod tests {
         }
         assert_eq!(used.call("RESET"), "RESET");
         // Fields that differ between any two clients.
-        let own = ["id=", "age=", "idle="];
+        let own = ["id=", "age=", "idle=", "tot-cmds="];
         let shown = |client: &mut TestClient| {
             let line = client.call("CLIENT INFO");
             let fields = line.split(' ').filter(|field| !own.iter().any(|name| field.contains(name)));

@@ -16,8 +16,8 @@ pub struct CallingClient {
     pub request_bytes: usize,
 }
 
-/// Formats one client as a line of CLIENT LIST. The fields are in Redis's order; the newer `watch` and
-/// `capa` come last.
+/// Formats one client as a line of CLIENT LIST. The fields are in the order of Redis 7.0, whose clients may
+/// rely on it, and the newer ones come last.
 pub fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> String {
     let mut command = client.last_command();
     let mut request_bytes = client.memory.query_buffer_bytes.load(Relaxed);
@@ -34,7 +34,7 @@ pub fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> Str
         line,
         "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} multi={} qbuf={} \
          qbuf-free=0 argv-mem=0 multi-mem={} rbs=0 rbp=0 obl=0 oll=0 omem={output} tot-mem={} events=r cmd={} user={} \
-         redir=-1 resp={} lib-name={} lib-ver={} watch={} capa={}",
+         redir=-1 resp={} lib-name={} lib-ver={} watch={} tot-net-in={} tot-net-out={} tot-cmds={} capa={}",
         client.id,
         client.address,
         client.local_address,
@@ -55,6 +55,9 @@ pub fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> Str
         String::from_utf8_lossy(&client.library.name.get()),
         String::from_utf8_lossy(&client.library.version.get()),
         client.transaction.watched.load(Relaxed),
+        client.traffic.input_bytes.get(),
+        client.traffic.output_bytes.get(),
+        client.traffic.commands.get(),
         client.capabilities(),
     )
     .expect("writing to a String cannot fail");

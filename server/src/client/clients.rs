@@ -13,6 +13,7 @@ use holdfast_storage::platform::locks::Mutex;
 
 use super::mailbox::Mailbox;
 use super::receipts::Receipts;
+use super::traffic::ClientTraffic;
 use crate::platform::{self, SocketObserver};
 use crate::stats::counters::Counter;
 
@@ -82,6 +83,8 @@ pub struct ClientInfo {
     last_command: AtomicUsize,
     /// What the client has chosen for its connection.
     pub options: ClientOptions,
+    /// What the client has sent and received.
+    pub traffic: ClientTraffic,
     /// The size of the client's transaction.
     pub transaction: TransactionSize,
     /// The memory that the client uses.
@@ -586,6 +589,7 @@ impl Clients {
             library: ClientLibrary { name: Label::new(Arc::default()), version: Label::new(Arc::default()) },
             last_command: AtomicUsize::new(0),
             options: ClientOptions::default(),
+            traffic: ClientTraffic::default(),
             transaction: TransactionSize::default(),
             memory: ClientMemory::default(),
             output_limit: OutputLimitState::default(),

@@ -7,6 +7,8 @@ pub(crate) mod mailbox;
 pub(crate) mod long_search;
 /// The tickets of one client, which identify popped elements whose receipt is not confirmed yet.
 pub(crate) mod receipts;
+/// Counts one client's commands and bytes.
+pub(crate) mod traffic;
 /// The connected clients.
 pub(crate) mod clients;
 /// Limits how often a job is redelivered because its clients reset their connections.

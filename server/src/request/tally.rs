@@ -69,6 +69,7 @@ impl Tally {
         node.stats.command(row).nanoseconds.add(nanoseconds);
         session.info.last_command_at_ms.store(now_ms, Ordering::Relaxed);
         session.info.set_last_command(row);
+        session.info.traffic.commands.add(calls);
         *self = Self::default();
     }
 }

@@ -165,3 +165,14 @@ fn clients_and_scripts_that_a_limit_removes_are_counted() {
     run(&mut client, "AUTH nobody secret");
     assert_eq!(stats(&mut client, ["evicted_scripts", "acl_access_denied_auth"]), [2.0, 1.0]);
 }
+
+#[test]
+fn client_list_counts_the_commands_and_bytes_of_each_client() {
+    let node = Node::temporary(crate::BINARY, &[]);
+    let mut client = node.client();
+    client.send_raw(b"PING\r\nSET a 1\r\n").unwrap();
+    (0..2).for_each(|_| drop(client.read().unwrap()));
+    wait_until("the counts", || {
+        node.say("CLIENT LIST").contains(" tot-net-in=15 tot-net-out=12 tot-cmds=2 ")
+    });
+}

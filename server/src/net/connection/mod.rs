@@ -241,6 +241,7 @@ impl Connection {
                 }
             };
             self.worker.node.stats.count_read(count);
+            self.session.info.traffic.input_bytes.add(count as u64);
             // Messages that arrived before this input are sent before its replies.
             self.take_some_mail();
             match self.run_unread().await? {

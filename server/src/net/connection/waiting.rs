@@ -175,6 +175,7 @@ impl Connection {
                     worker.node.deliveries.on_request(&session.info);
                 }
                 worker.node.stats.count_read(count);
+                session.info.traffic.input_bytes.add(count as u64);
                 session.info.memory.query_buffer_bytes.store(unread.len(), Ordering::Relaxed);
             }
         }

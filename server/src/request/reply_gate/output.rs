@@ -368,6 +368,7 @@ impl Outlet {
         let sent = output.sent;
         while output.pops.pop_front_if(|(start, _)| *start < sent).is_some() {}
         self.info.receipts.on_written(count);
+        self.info.traffic.output_bytes.add(count as u64);
         while output.ticket_ends.pop_front_if(|end| *end <= sent).is_some() {
             self.pass_ticket_on();
         }
