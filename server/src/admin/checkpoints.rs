@@ -47,10 +47,11 @@ pub fn bgrewriteaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next
     Ok(Next::Reply)
 }
 
-/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`: the log is always made durable. NOSAVE skips the
-/// checkpoint. NOW and FORCE skip the handover to a replica.
+/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT] [SAFE] [FAILOVER]`: the log is always made durable. NOSAVE
+/// skips the checkpoint. NOW and FORCE skip the handover to a replica, unless FAILOVER asks for it. As in
+/// Valkey, SAFE refuses to stop a master that has slots, unless FORCE is given too.
 pub fn shutdown(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    const OPTIONS: [&str; 5] = ["NOSAVE", "SAVE", "NOW", "FORCE", "ABORT"];
+    const OPTIONS: [&str; 7] = ["NOSAVE", "SAVE", "NOW", "FORCE", "ABORT", "SAFE", "FAILOVER"];
     let args = &context.call.arguments[1..];
     let has = |option: &str| args.iter().any(|word| is(word, option));
     let are_known = args.iter().all(|word| OPTIONS.iter().any(|option| is(word, option)));
@@ -61,7 +62,17 @@ pub fn shutdown(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     if has("ABORT") {
         return Err(CommandError::Text("ERR No shutdown in progress.".into()));
     }
-    let request = ShutdownRequest { checkpoint: !has("NOSAVE"), hand_over: !has("NOW") && !has("FORCE") };
+    let serves_slots = context.node.cluster.as_ref().is_some_and(|cluster| {
+        let view = cluster.view();
+        view.registry.serves_slots(view.routes.me)
+    });
+    if has("SAFE") && !has("FORCE") && serves_slots {
+        let text = "ERR Errors trying to SHUTDOWN. This node is a master, and SAFE stops only other nodes. Move its role \
+                    with a failover first, or leave SAFE out, so that the node hands over by itself";
+        return Err(CommandError::Text(text.into()));
+    }
+    let hand_over = has("FAILOVER") || !has("NOW") && !has("FORCE");
+    let request = ShutdownRequest { checkpoint: !has("NOSAVE"), hand_over };
     context.node.shutdown.request(request);
     // Close this connection now. The shutdown waits for the clients of `service-port` to leave, so it would
     // otherwise wait for this client.

@@ -568,3 +568,13 @@ fn the_first_handover_needs_no_full_copy_although_the_logs_have_released_their_b
     set.hand_over_to(1);
     assert_eq!(set.client(set.wait_until_settled()).info::<u64>("sync_full"), 0);
 }
+
+#[test]
+fn shutdown_safe_spares_a_master_and_shutdown_failover_hands_over_even_with_now() {
+    let mut set = ReplicaSet::formed(SUITE, "shutdown-options", &[]);
+    let master = set.wait_until_settled();
+    assert!(set.nodes[master].say("SHUTDOWN SAFE").contains("This node is a master"));
+    set.nodes[master].client().send(&["SHUTDOWN", "NOW", "FAILOVER"]).unwrap();
+    assert!(set.nodes[master].wait().success());
+    assert!(set.nodes[master].log().contains("has handed over its role"));
+}
