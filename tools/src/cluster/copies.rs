@@ -42,6 +42,8 @@ pub(super) struct Shortfall {
 enum Cause {
     /// The shard needs more replicas, or replicas on other machines.
     TooFewMembers,
+    /// The shard has enough copies, but unlike the source it has no replica that takes over automatically.
+    NoSuccessor,
     /// A member of one of the two shards does not answer or is not in sync. This may resolve by itself.
     MemberNotWell,
 }
@@ -49,12 +51,16 @@ enum Cause {
 impl fmt::Display for Shortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { source, target, now, afterwards, cause } = self;
-        write!(
-            f,
-            "the move would reduce redundancy: the slots of {source} have {now}, and would have only \
-             {afterwards} at {target}. "
-        )?;
+        write!(f, "the move would reduce redundancy: ")?;
+        if *cause != Cause::NoSuccessor {
+            write!(f, "the slots of {source} have {now}, and would have only {afterwards} at {target}. ")?;
+        }
         match cause {
+            Cause::NoSuccessor => write!(
+                f,
+                "a replica takes over if {source} fails, but none would if {target} failed. First allow one \
+                 of its replicas to take over: see cluster-replica-no-failover and replica-priority"
+            ),
             Cause::TooFewMembers if afterwards.nodes >= now.nodes && afterwards.machines >= now.machines => {
                 write!(
                     f,
@@ -118,10 +124,15 @@ fn shortfall(nodes: &[Node], Route { from, to }: Route<'_>) -> Result<Option<Sho
     let are_machines_known = source.iter().chain(&target).all(|node| node.stats.is_some());
     let lacks_members =
         target.len() < source.len() || are_machines_known && count(&target).are_fewer_than(now);
-    let (cause, afterwards) =
-        if lacks_members { (Cause::TooFewMembers, count(&target)) } else { (Cause::MemberNotWell, in_sync) };
-    let found = Shortfall { source: from.address(), target: to.address(), now, afterwards, cause };
-    Ok(in_sync.are_fewer_than(now).then_some(found))
+    let has_successor =
+        |members: &[&Node]| members.iter().any(|node| node.master.is_some() && !node.is_never_promoted);
+    let (cause, afterwards) = match in_sync.are_fewer_than(now) {
+        true if lacks_members => (Cause::TooFewMembers, count(&target)),
+        true => (Cause::MemberNotWell, in_sync),
+        false if has_successor(&source) && !has_successor(&target) => (Cause::NoSuccessor, in_sync),
+        false => return Ok(None),
+    };
+    Ok(Some(Shortfall { source: from.address(), target: to.address(), now, afterwards, cause }))
 }
 
 #[cfg(test)]
@@ -130,7 +141,7 @@ mod tests {
 
     /// Why slots may not move between two shards. Each letter is the machine of one member, the master first.
     /// A capital letter stands for a replica that is not in sync. A `-` stands for a dead replica, whose
-    /// address the member before it has taken.
+    /// address the member before it has taken. The machine `n` runs a replica that is never promoted.
     fn cause(source: &str, target: &str) -> Option<Cause> {
         let mut nodes = Vec::new();
         for (master, machines) in [("from", source), ("to", target)] {
@@ -141,6 +152,7 @@ mod tests {
                 address: format!("{master}:{}", index - usize::from(machine == '-')),
                 is_alive: machine != '-',
                 is_copy: machine.is_lowercase(),
+                is_never_promoted: machine == 'n',
                 stats: Some(Default::default()),
                 ..Node::default()
             }));
@@ -159,5 +171,12 @@ mod tests {
         }
         assert_eq!(cause("ab", "cD"), Some(Cause::MemberNotWell));
         assert_eq!(cause("ab-", "cd"), None, "a member and its replacement are one copy");
+    }
+
+    #[test]
+    fn the_target_needs_a_replica_that_takes_over_if_the_source_has_one() {
+        assert_eq!(cause("ab", "cn"), Some(Cause::NoSuccessor));
+        assert_eq!(cause("an", "cn"), None);
+        assert_eq!(cause("ab", "cnd"), None);
     }
 }
