@@ -76,6 +76,8 @@ pub struct LinkReport {
     /// The node is still building the search indexes that it lost by a start or a full copy. No master is
     /// moved to it automatically meanwhile. Elections and sick masters ignore this.
     pub restores_indexes: bool,
+    /// The node's tests of new connections fail with two other machines.
+    pub lacks_new_connections: bool,
 }
 
 impl LogReport {

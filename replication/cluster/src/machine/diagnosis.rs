@@ -206,6 +206,7 @@ impl Cluster {
             is_unreliable: echoes.is_link_unreliable(now_ms) || self.new_connections.do_fail,
             has_pauses: self.stalls.are_frequent(now_ms),
             restores_indexes: self.positions.is_some_and(|at| at.link.restores_indexes),
+            lacks_new_connections: self.new_connections.do_fail,
         }
     }
 
@@ -574,7 +575,7 @@ impl Cluster {
         // also fail because of the other node.
         let culprit =
             if self.healthy_replicas().next().is_some() { Culprit::OwnLink } else { Culprit::PathToVoters };
-        let of_connections = self.new_connections.do_fail.then_some(Culprit::NewConnections);
+        let of_connections = self.new_connections.is_to_blame.then_some(Culprit::NewConnections);
         self.is_own_link_at_fault(now_ms).then_some(culprit).or(of_connections)
     }
 
@@ -600,6 +601,8 @@ impl Cluster {
         let is_link_full = echoes.are_crowded_out(now_ms) && delays.all_waited_ms() > FREQUENT_MS;
         let culprit = if let Some(culprit) = self.own_fault(now_ms) {
             culprit
+        } else if self.new_connections.do_fail {
+            Culprit::NewConnections
         } else if congested_ms > MOSTLY_MS || is_link_full && replica_ms > MOSTLY_MS {
             Culprit::FullLink
         } else if replica_ms > MOSTLY_MS && self.do_new_connections_work(now_ms) {

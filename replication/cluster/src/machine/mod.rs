@@ -335,7 +335,7 @@ impl Cluster {
         self.step_users(now_ms, &mut out);
         out.lease_until_ms = self.lease_until_ms(now_ms);
         out.time_offset_ms = self.time.offset_ms();
-        out.must_not_lead = self.is_cut_off(now_ms) || self.new_connections.do_fail;
+        out.must_not_lead = self.is_cut_off(now_ms) || self.new_connections.is_to_blame;
         out.wants_lead = self.wants_lead(now_ms);
         if self.is_copy {
             out.propose.clear();

@@ -8,9 +8,13 @@
 //!
 //! So every node tests new connections every few seconds. In a *connection test*, this node and a voter
 //! connect to each other, and exchange 10 KB. One failed test shows nothing, because the other machine may be
-//! at fault. The node takes the blame when two other machines cannot connect with it, and no machine can. It
-//! then reports the fault, stops leading, wins no election, and hands its shard over. If a master cannot even
-//! propose that, it stops sending gossip, so that the voters replace it like a dead master.
+//! at fault. The node reports a fault when two other machines cannot connect with it, and no machine can.
+//!
+//! The voters then test their own connections at once. If one of them reports the same fault, the cause is
+//! common to several machines, such as a firewall rule that was rolled out everywhere. No node could take a
+//! role over then, so all nodes keep theirs. Otherwise the node takes the blame: it stops leading, wins no
+//! election, and hands its shard over. If a master cannot even propose that, it stops sending gossip, so that
+//! the voters replace it like a dead master.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -25,7 +29,7 @@ use crate::in_sync::WriteAck;
 use crate::interface::Outputs;
 use crate::interface::actions::{Done, Work};
 use crate::interface::events::Event;
-use crate::registry::shard_config::ShardConfig;
+use crate::registry::shard_config::{Pending, ShardConfig};
 
 /// The pause between two connection tests while they pass.
 const PAUSE_MS_MIN: u64 = 5000;
@@ -36,6 +40,8 @@ const PAUSE_MS_PER_NODE: u64 = 100;
 const TEST_MS_MIN: u64 = 4000;
 /// The pause after a failed connection test.
 const PAUSE_AFTER_FAILURE_MS: u64 = 500;
+/// The time for a report of failed tests to reach the voters, and for their reports to come back.
+const REPORTS_MS: u64 = 1500;
 /// A master stays silent for this many node timeouts, which is enough for the voters to replace it.
 const SILENT_TIMEOUTS: u64 = 3;
 /// If the master was not replaced, it serves reads for this many node timeouts before it tries again.
@@ -50,13 +56,9 @@ impl Cluster {
         // A partner that has just stopped has failed its test for that reason.
         self.new_connections.failed.retain(|partner, _| self.table.health(*partner) == Health::Fine);
         if !self.new_connections.do_fail && self.machines_that_cannot_connect(now_ms) >= 2 {
-            self.new_connections.do_fail = true;
-            out.events.push(Event::NewConnectionsFail);
-            if self.own_shard_as_master().is_some() {
-                // One test that passes by luck must not bring the shard back.
-                self.diagnosis.echoes.distrust(now_ms);
-            }
+            self.report_failed_connections(now_ms, out);
         }
+        self.compare_with_other_machines(now_ms, out);
         self.fall_silent_if_stuck(now_ms, out);
         if self.new_connections.job.is_none()
             && now_ms >= self.new_connections.next_test_ms
@@ -65,8 +67,49 @@ impl Cluster {
         {
             let test = Echo::connection_test(partner, self.test_ms_max(), self.usual_round_trip_ms(partner));
             self.new_connections.partner = Some(partner);
+            self.new_connections.test_began_ms = now_ms;
             self.new_connections.job = Some(self.start_work(Work::Echo(test), out));
         }
+    }
+
+    fn report_failed_connections(&mut self, now_ms: u64, out: &mut Outputs) {
+        let tests = &mut self.new_connections;
+        tests.do_fail = true;
+        // A voter with the same fault needs two tests, each of which fails as slowly as this node's.
+        tests.reports_due_ms = now_ms + 2 * tests.failed_test_ms + PAUSE_AFTER_FAILURE_MS + REPORTS_MS;
+        for voter in self.registry.clone().other_voters(self.me) {
+            self.send_ping(now_ms, voter, out);
+        }
+    }
+
+    /// Decides whether this node's machine is the only one whose new connections fail.
+    fn compare_with_other_machines(&mut self, now_ms: u64, out: &mut Outputs) {
+        let do_fail_elsewhere = self.healthy_voters_elsewhere().into_iter().any(|voter| {
+            self.positions_if_healthy(now_ms, voter).is_some_and(|at| at.link.lacks_new_connections)
+        });
+        let tests = &mut self.new_connections;
+        if do_fail_elsewhere && !tests.do_fail_elsewhere && self.table.i_vote() {
+            tests.next_test_ms = now_ms;
+        }
+        tests.do_fail_elsewhere = do_fail_elsewhere;
+        let was_to_blame = tests.is_to_blame;
+        tests.is_to_blame = tests.do_fail && !do_fail_elsewhere && now_ms >= tests.reports_due_ms;
+        if tests.is_to_blame && !was_to_blame {
+            out.events.push(Event::NewConnectionsFail);
+            if self.own_shard_as_master().is_some() {
+                // One test that passes by luck must not bring the shard back.
+                self.diagnosis.echoes.distrust(now_ms);
+            }
+        }
+    }
+
+    /// As a master without new connections, this node could never get a replica into its in-sync set. So it
+    /// wins an election only if it was named as the candidate, as `CLUSTER FAILOVER FORCE` does.
+    pub(super) fn must_not_win_without_new_connections(&self) -> bool {
+        let is_candidate = |(_, own): (_, &ShardConfig)| matches!(own.pending, Some(Pending::Election { candidate, .. }) if candidate == Some(self.me));
+        self.new_connections.do_fail
+            && !self.new_connections.do_fail_elsewhere
+            && !self.registry.shard_of(self.me).is_some_and(is_candidate)
     }
 
     pub(super) fn on_connection_test_done(&mut self, now_ms: u64, done: &Done, out: &mut Outputs) {
@@ -79,11 +122,13 @@ impl Cluster {
         tests.next_test_ms = now_ms + pause_ms;
         if has_passed {
             tests.failed.clear();
-            if core::mem::take(&mut tests.do_fail) {
+            tests.do_fail = false;
+            if core::mem::take(&mut tests.is_to_blame) {
                 out.events.push(Event::NewConnectionsWork);
             }
             return;
         }
+        tests.failed_test_ms = now_ms - tests.test_began_ms;
         // The failure counts only if the old connections have worked meanwhile. Load is no fault either, and
         // would follow the shard to its next master.
         if let Some(partner) = tests.partner
@@ -164,7 +209,7 @@ impl Cluster {
             .new_connections
             .silent_until_ms
             .is_some_and(|until_ms| now_ms < until_ms + TIMEOUTS_BETWEEN_SILENCES * timeout_ms);
-        if !self.new_connections.do_fail || is_too_soon || !self.is_stuck(now_ms) {
+        if !self.new_connections.is_to_blame || is_too_soon || !self.is_stuck(now_ms) {
             return;
         }
         let Some(own) = self.own_shard_as_master().filter(|own| own.write_ack == WriteAck::InSync) else {

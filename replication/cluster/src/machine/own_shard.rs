@@ -254,8 +254,7 @@ impl Cluster {
     pub(super) fn my_positions(&self, now_ms: u64) -> Option<LogReport> {
         let mut positions = self.positions?;
         positions.can_write &= !self.is_cut_off(now_ms);
-        // As a master without new connections, this node could never get a replica into its in-sync set.
-        let is_unfit = self.new_connections.do_fail || self.has_announced_stop;
+        let is_unfit = self.must_not_win_without_new_connections() || self.has_announced_stop;
         let is_master = self.registry.shard_of(self.me).is_some_and(|(_, own)| own.master == self.me);
         positions.can_write &= !is_unfit || is_master;
         positions.stalls = self.is_poor_master(now_ms);

@@ -166,8 +166,18 @@ pub struct NewConnections {
     /// The nodes whose tests have failed since the last test that passed, each with the times of its first
     /// and of its latest failure.
     pub failed: BTreeMap<NodeId, Range<u64>>,
-    /// New connections fail, and this node's machine is the cause.
+    /// When the latest test began.
+    pub test_began_ms: u64,
+    /// How long the latest test that failed has taken.
+    pub failed_test_ms: u64,
+    /// New connections fail with two other machines.
     pub do_fail: bool,
+    /// While `do_fail` is set: by this time, the other machines would have reported the same fault.
+    pub reports_due_ms: u64,
+    /// A voter on another machine reports that its new connections fail.
+    pub do_fail_elsewhere: bool,
+    /// New connections fail only on this node's machine, so the node gives up its roles.
+    pub is_to_blame: bool,
     /// Until this time, the node sends no gossip.
     pub silent_until_ms: Option<u64>,
 }

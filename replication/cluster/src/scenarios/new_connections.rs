@@ -42,6 +42,24 @@ fn a_node_does_not_take_the_blame_for_one_other_machine() {
 }
 
 #[test]
+fn all_nodes_keep_their_roles_if_no_machine_has_new_connections() {
+    for start_ms in (0..5000).step_by(700) {
+        let mut w = on_three_machines(1, FormatLevel::ECHOES);
+        w.run(start_ms);
+        block_new_connections(&mut w, &[1, 2, 3, 4, 5, 6], true);
+        w.run(40_000);
+        for n in 1..=6 {
+            assert!(!takes_blame(&w, n));
+            assert_eq!(
+                w.core(n).slow_writes(w.now_ms).map(|slow| slow.culprit),
+                Some(Culprit::NewConnections)
+            );
+        }
+        assert_eq!(w.leader(2), 1);
+    }
+}
+
+#[test]
 fn a_master_is_replaced_if_its_restarted_replica_cannot_connect_and_it_can_propose_nothing() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     block_new_connections(&mut w, &[1], true);

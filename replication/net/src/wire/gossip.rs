@@ -69,6 +69,8 @@ struct LinkReportDef {
     is_unreliable: bool,
     has_pauses: bool,
     restores_indexes: bool,
+    #[serde(default)]
+    lacks_new_connections: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -363,6 +365,7 @@ mod tests {
             is_unreliable: true,
             has_pauses: false,
             restores_indexes: true,
+            lacks_new_connections: true,
         };
         Header { positions: header.positions.map(|at| LogReport { link, ..at }), ..header }
     }
