@@ -80,7 +80,7 @@ pub enum Takeover {
     AwaitsLeader,
     /// No election is possible, because a majority of the voters is missing.
     NoMajority,
-    /// The replica is configured never to be promoted.
+    /// The replica is configured never to be promoted, or its new connections fail.
     Forbidden,
     /// The replica lacks acknowledged writes.
     OutOfSync,

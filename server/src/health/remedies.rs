@@ -104,7 +104,7 @@ fn for_takeover(takeover: Takeover) -> &'static str {
         }
         Takeover::NoMajority => RESTORE_MAJORITY,
         Takeover::Forbidden => {
-            "start its master, or send this replica CLUSTER FAILOVER FORCE. The replica does not take over automatically, because it has replica-priority 0 or cluster-replica-no-failover"
+            "start its master, or send this replica CLUSTER FAILOVER FORCE. The replica does not take over automatically, because it has replica-priority 0 or cluster-replica-no-failover, or because its new connections fail"
         }
         Takeover::OutOfSync => START_MISSING_NODES,
     }

@@ -63,7 +63,8 @@ pub struct Node {
     pub votes: bool,
     /// The node reports that it is unable to vote (`cluster_can_vote:0`).
     pub cannot_vote: bool,
-    /// The node is a replica that is never promoted automatically (`cluster-replica-no-failover`).
+    /// The node is a replica that is not promoted automatically, because of `cluster-replica-no-failover`
+    /// or because its new connections fail.
     pub is_never_promoted: bool,
     /// The node is running, serves, and is in sync.
     pub is_well: bool,

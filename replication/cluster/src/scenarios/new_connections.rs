@@ -102,6 +102,18 @@ fn a_replica_without_new_connections_reports_that_and_waits_for_its_master_inste
 }
 
 #[test]
+fn a_replica_that_receives_no_large_packets_takes_over_only_when_an_operator_forces_it() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    w.nodes.get_mut(&node_id(5)).unwrap().receives_no_large_packets = true;
+    w.run(15_000);
+    w.kill(2);
+    w.run(4 * TIMEOUT_MS);
+    assert_eq!(w.master_of(2, 3), 2);
+    w.command(5, asked(AdminRequest::Failover(Failover::Force)));
+    assert!(w.run_until(5000, |w| w.master_of(2, 3) == 5).is_some());
+}
+
+#[test]
 fn a_master_that_receives_no_large_packets_hands_over_although_its_writes_commit() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     w.nodes.get_mut(&node_id(2)).unwrap().receives_no_large_packets = true;

@@ -43,6 +43,8 @@ pub(super) struct Info {
     pub is_link_up: Option<bool>,
     /// On a master: its own process, disk or link delays its writes.
     pub is_slow_by_own_fault: bool,
+    /// The node's new connections fail, so it does not take over automatically.
+    pub lacks_new_connections: bool,
     /// On a master: how each replica relates to the in-sync set, by the replica's ID.
     pub replicas: BTreeMap<String, Membership>,
     pub machine: Option<String>,
@@ -100,6 +102,7 @@ impl Info {
             is_in_sync: number("in_sync") == Some(1),
             is_link_up: text("master_link_status").map(|status| status == "up"),
             is_slow_by_own_fault: waits::are_own_fault(fields),
+            lacks_new_connections: text("slow_writes_cause") == Some("new_connections"),
             replicas: replicas.filter_map(|(_, parts)| parse_replica(&parse_parts(parts), now_s)).collect(),
             machine: text("cluster_my_zone").map(str::to_owned),
             zone: text("availability_zone").filter(|zone| !zone.is_empty()).map(str::to_owned),

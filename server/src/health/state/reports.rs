@@ -195,7 +195,7 @@ impl<'a> Reports<'a> {
             Master::Late => return NodeState::OutOfSync(None),
             _ if !info.is_in_sync => Takeover::OutOfSync,
             _ if !self.is_quorum(self.available_votes()) => Takeover::NoMajority,
-            _ if line.has("nofailover") => Takeover::Forbidden,
+            _ if line.has("nofailover") || info.lacks_new_connections => Takeover::Forbidden,
             _ if !has_all_writes => Takeover::OutOfSync,
             Master::Failed if self.has_leader() => Takeover::Expected,
             Master::Failed => Takeover::AwaitsLeader,

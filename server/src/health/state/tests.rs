@@ -281,3 +281,9 @@ fn a_former_master_that_is_cut_off_is_not_believed_about_replicas_and_waits() {
     assert_eq!(cluster.nodes[1].state, NodeState::InSync);
     assert!(cluster.problems.iter().all(|problem| !problem.what.contains("waits")), "{:?}", cluster.problems);
 }
+
+#[test]
+fn no_takeover_is_announced_for_a_replica_without_new_connections() {
+    let state = states(None, Some("in_sync:1 slow_writes_cause:new_connections")).1;
+    assert_eq!(state, "master gone: MAY NOT TAKE OVER");
+}
