@@ -123,9 +123,12 @@ impl Cluster {
     pub(super) fn watch_lease(&mut self, now_ms: u64) {
         let is_master = self.registry.serves_slots(self.me);
         if is_master && now_ms >= self.lease_until_ms(now_ms) {
+            // A pause of this process is no lapse, so only the time after the first tick counts.
+            self.diagnosis.lapse_began_ms.get_or_insert(now_ms);
             return;
         }
-        let lapse_ms = now_ms - core::mem::replace(&mut self.diagnosis.leased_ms, now_ms);
+        self.diagnosis.leased_ms = now_ms;
+        let lapse_ms = self.diagnosis.lapse_began_ms.take().map_or(0, |began_ms| now_ms - began_ms);
         if !is_master {
             self.diagnosis.lease_lapses = Default::default();
         } else if lapse_ms > 2 * TICK_MS {

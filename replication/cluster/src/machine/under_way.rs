@@ -148,6 +148,8 @@ pub struct Diagnosis {
     pub was_replica_often_slow: bool,
     /// When this node last had a lease, or needed none.
     pub leased_ms: u64,
+    /// When this master noticed that it has no lease, if it still has none.
+    pub lapse_began_ms: Option<u64>,
     /// The times in which this master had no lease, and so served nothing.
     pub lease_lapses: Pauses,
     /// The metadata leader, if the leader is on an unhealthy machine and this node should take over from it.
