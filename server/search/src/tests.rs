@@ -150,7 +150,8 @@ fn a_search_that_has_read_incomplete_postings_tests_the_document_itself() {
     let (schema, work) = (schema(), Work::new(Limit::Usual, 0));
     let condition = parse(&schema, "2", b"dog").unwrap().condition;
     let mut index = Index::default();
-    let relisting = index.begin_put(&schema, b"key", Some(document(&schema, "key", r#"{"x":"dog"}"#)), 0);
+    let relisting =
+        index.begin_put(&schema, b"key", Some(document(&schema, "key", r#"{"x":"lazy dog"}"#)), 0);
     let watch = index.watch();
     let access = |read: &mut dyn FnMut(&Index)| read(&index);
     let candidates = Finder { schema: &schema, access: &access, work: &work }.candidates(&condition);

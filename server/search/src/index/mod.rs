@@ -25,6 +25,7 @@ use crate::schema::Schema;
 pub(crate) use candidates::{Candidates, Finder};
 use postings::Postings;
 pub(crate) use postings::Vocabulary;
+use relisting::Listing;
 pub(crate) use relisting::Relisting;
 pub(crate) use table::{Shared, Table};
 
@@ -57,6 +58,26 @@ pub(crate) type Watch = Mutex<RoaringBitmap>;
 
 fn key_table(key: &[u8]) -> usize {
     FixedState::default().hash_one(key) as usize % KEY_TABLES
+}
+
+impl Listing for Index {
+    fn postings(&mut self, field: usize) -> &mut Postings {
+        &mut self.fields[field]
+    }
+
+    fn is_unlisted(&self, number: u32) -> bool {
+        self.unlisted.contains(number)
+    }
+
+    fn unlist(&mut self, number: u32) {
+        self.unlisted.insert(number);
+    }
+
+    fn list(&mut self, number: u32) {
+        self.unlisted.remove(number);
+        // A running search may have read the postings while they were incomplete.
+        self.note_change(number);
+    }
 }
 
 impl Index {

@@ -36,11 +36,11 @@ pub(super) struct Terms {
 }
 
 #[derive(Default)]
-pub(super) struct Postings {
+pub(crate) struct Postings {
     /// The documents for each word of a text field, or for each tag of a tag field.
-    pub terms: Terms,
+    pub(super) terms: Terms,
     /// The documents for each word stem. A stem is listed only if it differs from the word itself.
-    pub stems: Terms,
+    pub(super) stems: Terms,
     /// Each numeric value or latitude, in the encoding of [`ordered`], with the number of its document.
     numbers: BTreeSet<(u64, u32)>,
     pub missing: RoaringBitmap,

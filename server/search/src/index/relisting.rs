@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::Index;
 use super::postings::Postings;
 use crate::document::{Document, Value};
 use crate::schema::{Flag, Schema};
@@ -16,6 +15,18 @@ use crate::schema::{Flag, Schema};
 /// One step changes the postings of this many bytes of a text, or of this many tags or numbers. That takes
 /// about a millisecond at most.
 const STEP_LENGTH: usize = if cfg!(test) { 3 } else { 2048 };
+
+/// What a relisting changes in an index.
+pub(crate) trait Listing {
+    /// The postings of a field.
+    fn postings(&mut self, field: usize) -> &mut Postings;
+    /// Whether searches ignore the postings of this document.
+    fn is_unlisted(&self, number: u32) -> bool;
+    /// Lets searches ignore the postings of this document.
+    fn unlist(&mut self, number: u32);
+    /// Lets searches use the postings of this document again.
+    fn list(&mut self, number: u32);
+}
 
 /// A change of one document's postings.
 pub(crate) struct Relisting {
@@ -57,16 +68,21 @@ impl Relisting {
 
     /// Makes the change now if its postings take at most `at_once_bytes_max`. Otherwise marks the document as
     /// unlisted, and returns the change for [`Self::run`].
-    pub(super) fn begin(self, schema: &Schema, index: &mut Index, at_once_bytes_max: usize) -> Option<Self> {
+    pub(super) fn begin(
+        self,
+        schema: &Schema,
+        index: &mut impl Listing,
+        at_once_bytes_max: usize,
+    ) -> Option<Self> {
         let changes = self.changes(schema);
         if changes.iter().map(|change| Postings::bytes_max(change.value)).sum::<usize>() > at_once_bytes_max {
             drop(changes);
-            index.unlisted.insert(self.number);
+            index.unlist(self.number);
             return Some(self);
         }
         for &FieldChange { field, value, adds } in &changes {
             let whole = 0..Postings::length_of(value);
-            index.fields[field].change(&schema.fields[field], self.number, value, whole, adds);
+            index.postings(field).change(&schema.fields[field], self.number, value, whole, adds);
         }
         None
     }
@@ -88,24 +104,20 @@ impl Relisting {
     }
 
     /// Makes the change. For each step, `access` calls a function with the index, unless the index has been
-    /// cleared since [`Index::begin_put`].
-    pub fn run(self, schema: &Schema, mut access: impl FnMut(&mut dyn FnMut(&mut Index))) {
+    /// cleared since the change began.
+    pub fn run<L: Listing>(self, schema: &Schema, mut access: impl FnMut(&mut dyn FnMut(&mut L))) {
         for &FieldChange { field, value, adds } in &self.changes(schema) {
             let length = Postings::length_of(value);
             for start in (0..length).step_by(STEP_LENGTH) {
                 access(&mut |index| {
-                    debug_assert!(index.unlisted.contains(self.number), "the key was not put again");
+                    debug_assert!(index.is_unlisted(self.number), "the key was not put again");
                     let part = start..length.min(start + STEP_LENGTH);
-                    index.fields[field].change(&schema.fields[field], self.number, value, part, adds);
+                    index.postings(field).change(&schema.fields[field], self.number, value, part, adds);
                 });
             }
         }
         if !self.stays_unlisted {
-            access(&mut |index| {
-                index.unlisted.remove(self.number);
-                // A running search may have read the postings while they were incomplete.
-                index.note_change(self.number);
-            });
+            access(&mut |index| index.list(self.number));
         }
     }
 }
