@@ -1,19 +1,22 @@
-//! Generates the command table from `src/command_table/rows/`, which has one file per group of commands.
+//! Generates the command table from `src/command_table/rows/`, which has one file per group of commands, and
+//! from the file `commands.json` of each extension type, whose folder names its group and its ACL category.
 //! [`Row`] is the file format; a command's `function` is its handler. The generator adds the ACL categories
 //! that the flags imply, and the key positions for clients that cannot read key specifications.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Formatter};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use serde::Deserialize;
 
 const ROWS: &str = "src/command_table/rows";
+const EXTENSION_TYPES: &str = "../../types";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed={ROWS}");
+    println!("cargo::rerun-if-changed={EXTENSION_TYPES}");
     if let Err(error) = make_table() {
         println!("cargo::error={error}");
     }
@@ -92,16 +95,38 @@ struct Argument {
     arguments: Vec<Argument>,
 }
 
-/// Writes two files of Rust: the names and the rows, for `command_table/table.rs`, and the handlers, for
-/// `dispatch.rs`.
+/// A file with the rows of one group of commands.
+struct Group {
+    name: String,
+    path: PathBuf,
+}
+
+/// The entries of a folder, in the order of their names. Each is named by its file name without extension.
+fn groups_in(folder: &str) -> Result<Vec<Group>, String> {
+    let mut groups = Vec::new();
+    for entry in fs::read_dir(folder).map_err(|error| format!("{folder}: {error}"))? {
+        let path = entry.map_err(|error| format!("{folder}: {error}"))?.path();
+        groups
+            .push(Group { name: path.file_stem().unwrap_or_default().to_string_lossy().into_owned(), path });
+    }
+    groups.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(groups)
+}
+
+/// Writes three files of Rust: the names and the rows, for `command_table/table.rs`, the ACL categories of
+/// the extension types, for `command_table/spec.rs`, and the handlers, for `dispatch.rs`.
 fn make_table() -> Result<(), String> {
     let mut commands = BTreeMap::new();
-    for entry in fs::read_dir(ROWS).map_err(|error| format!("{ROWS}: {error}"))? {
-        let path = entry.map_err(|error| format!("{ROWS}: {error}"))?.path();
-        let text = fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let mut groups = groups_in(ROWS)?;
+    let mut categories = String::new();
+    for Group { name, path } in groups_in(EXTENSION_TYPES)?.into_iter().filter(|it| it.path.is_dir()) {
+        categories += &format!("{} \"@{name}\", ", camel(&name));
+        groups.push(Group { name, path: path.join("commands.json") });
+    }
+    for group @ Group { path, .. } in &groups {
+        let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
         let rows: BTreeMap<String, Row> =
             serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))?;
-        let group = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         for (name, row) in rows {
             let Some(handler) = row.function.clone() else {
                 return Err(format!(
@@ -112,7 +137,7 @@ fn make_table() -> Result<(), String> {
             let handler =
                 format!("$each!({handler}), // the function of {name} in server/protocol/{}", path.display());
             let name = name.to_lowercase();
-            let spec = spec(&name, &group, &row);
+            let spec = spec(&name, group, &row);
             if commands.insert(name.clone(), (spec, handler)).is_some() {
                 return Err(format!("{}: {name} is described twice", path.display()));
             }
@@ -138,6 +163,13 @@ fn make_table() -> Result<(), String> {
     };
     write("commands.rs", table)?;
     write(
+        "categories.rs",
+        format!(
+            "macro_rules! with_extension_types {{ ($(#[$meta:meta])* $kind:ident {{ $($members:tt)* }}) => {{\n\
+             named! {{ $(#[$meta])* $kind {{ $($members)* {categories}}} }} }} }}\n"
+        ),
+    )?;
+    write(
         "handlers.rs",
         format!(
             "/// Expands to an array in the order of `CommandId`, with `$each!(…)` around each row's `function`.\n\
@@ -148,7 +180,7 @@ fn make_table() -> Result<(), String> {
 
 /// The Rust expression for a row. When a name in a row is wrong, the compiler shows only one generated line,
 /// so the lines with such names end in a comment that names the row's source file.
-fn spec(name: &str, group: &str, row: &Row) -> String {
+fn spec(name: &str, group: &Group, row: &Row) -> String {
     let ([first_key, last_key, key_step], lacks_keys) = key_range(&row.key_specs);
     let mut flags = row.command_flags.clone();
     flags.extend(lacks_keys.then(|| "MOVABLE_KEYS".to_owned()));
@@ -162,7 +194,8 @@ fn spec(name: &str, group: &str, row: &Row) -> String {
         .iter()
         .map(|(sub, row)| format!("{}, ", spec(&format!("{name}|{}", sub.to_lowercase()), group, row)))
         .collect();
-    let place = format!("// {} in server/{ROWS}/{group}.json\n", name.to_uppercase());
+    let place = format!("// {} in server/protocol/{}\n", name.to_uppercase(), group.path.display());
+    let group = &group.name;
     let keys: Vec<_> = row.key_specs.iter().map(|spec| key_spec(spec, &place)).collect();
     format!(
         "CommandSpec {{ name: {name:?}, arity: {}, first_key: {first_key}, last_key: {last_key}, key_step: {key_step},\n\

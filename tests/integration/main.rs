@@ -6,6 +6,7 @@ mod archive;
 mod atomicity;
 mod cluster;
 mod commands;
+mod extension_types;
 mod import;
 mod large_keys;
 mod metrics;

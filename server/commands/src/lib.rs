@@ -50,6 +50,8 @@ pub mod streams;
 pub mod locks;
 /// JSON documents.
 pub mod json;
+/// The extension types, such as those of Redis's modules.
+pub mod extension_types;
 /// COMMAND.
 pub mod command;
 /// Runs commands on real slots and a real log, for tests.

@@ -7,6 +7,7 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::help;
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_search::IndexStatus;
+use holdfast_storage::types::extension_types::Module;
 
 use super::context::{Next, NodeContext};
 use crate::health::report::{BEFORE_REMEDY, PROBLEM_PREFIX};
@@ -26,11 +27,12 @@ pub fn module(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 
 /// The list for MODULE LIST and HELLO.
 pub fn write_modules(node: &Node, reply: &mut ReplyWriter<'_>) {
-    reply.array(node.modules().len());
-    for (name, version) in node.modules() {
+    let modules = node.modules();
+    reply.array(modules.len());
+    for Module { name, version } in modules {
         reply.map(4);
         ["name", name, "ver"].iter().for_each(|word| reply.bulk(word.as_bytes()));
-        reply.integer(*version);
+        reply.integer(version);
         ["path", "", "args"].iter().for_each(|word| reply.bulk(word.as_bytes()));
         reply.array(0);
     }
@@ -51,7 +53,7 @@ fn unbuilt_percents(statuses: &[IndexStatus]) -> impl Iterator<Item = usize> {
 
 /// The section `# Modules` of INFO.
 pub fn info_modules(node: &Node, text: &mut String) {
-    for (name, version) in node.modules() {
+    for Module { name, version } in node.modules() {
         _ = write!(
             text,
             "module:name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]\r\n"

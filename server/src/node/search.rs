@@ -12,6 +12,7 @@ use holdfast_protocol::resp::as_client::write_request;
 use holdfast_protocol::resp::{Protocol, ReplyWriter};
 use holdfast_search::{Deadline, Limit, Origin, SearchContext, SearchHandler};
 use holdfast_storage::slots::{Indexer as _, Scratch};
+use holdfast_storage::types::extension_types::{self, Module};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{oneshot, watch};
 
@@ -26,9 +27,9 @@ use crate::platform;
 /// What a search may spend on its client's worker: about 2 ms. Simulations have only a few documents.
 const BRIEF_STEPS: usize = if cfg!(feature = "simulation") { 500 } else { 200_000 };
 
-/// Clients look for these modules before they use the modules' commands. Each module is listed with the
-/// version whose commands holdfast supports.
-const MODULES: [(&str, i64); 2] = [("ReJSON", 20803), ("search", 21005)];
+/// Clients look for these modules before they use the modules' commands.
+const JSON_MODULE: Module = Module { name: "ReJSON", version: 20803 };
+const SEARCH_MODULE: Module = Module { name: "search", version: 21005 };
 
 /// Who runs a search.
 #[derive(Clone, Copy)]
@@ -41,12 +42,16 @@ enum Caller {
 
 impl Node {
     /// The names and versions of the modules whose commands work on this node now.
-    pub fn modules(&self) -> &'static [(&'static str, i64)] {
-        if self.store.slots().format_level() >= FormatLevel::DOCUMENTS {
-            &MODULES[..if self.is_sharded() { 1 } else { 2 }]
-        } else {
-            &[]
+    pub fn modules(&self) -> Vec<Module> {
+        let level = self.store.slots().format_level();
+        let mut modules = Vec::new();
+        if level >= FormatLevel::DOCUMENTS {
+            modules.push(JSON_MODULE);
+            modules.extend((!self.is_sharded()).then_some(SEARCH_MODULE));
         }
+        let usable = extension_types::ALL.iter().filter(|it| it.info.format_level <= level);
+        modules.extend(usable.filter_map(|it| it.info.module));
+        modules
     }
 
     /// Whether the node's slots contain an index definition. That does not mean that the node can search.

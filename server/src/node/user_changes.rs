@@ -6,8 +6,9 @@ use std::sync::Arc;
 use holdfast_cluster::registry::change::Change;
 use holdfast_cluster::registry::passwords::Passwords;
 use holdfast_cluster::registry::stored_users::UserRules;
-use holdfast_ids::{ClusterId, DatabaseId, Lsn, ShardId, SlotId};
+use holdfast_ids::{ClusterId, DatabaseId, FormatLevel, Lsn, ShardId, SlotId};
 use holdfast_net::wire::password_file;
+use holdfast_protocol::command_table::CommandId;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_replication::Handle;
 use holdfast_storage::keyspace::Keyspace;
@@ -15,6 +16,7 @@ use holdfast_storage::log::{LogHealth, ReplyPoint};
 use holdfast_storage::mutation::{Expiry, Mutation};
 use holdfast_storage::slots::{Refusal, Scratch};
 use holdfast_storage::store::Store;
+use holdfast_storage::types::extension_types;
 
 use crate::acl::lines::{self, STORED_KEY};
 use crate::acl::{DEFAULT, Users};
@@ -61,11 +63,9 @@ pub async fn change<T>(
             ));
         }
         // The previous version of holdfast could not read a user with rules about commands that it lacks.
-        let is_new = |rule: &str| {
-            ["@json", "@search", "json.", "ft.", "hf.shard"].iter().any(|name| rule.starts_with(name))
-        };
-        let mut all = rules.values().flat_map(|text| text.split([' ', '(']));
-        if node.modules().is_empty() && all.any(|rule| rule.strip_prefix(['+', '-']).is_some_and(is_new)) {
+        let level = node.store.slots().format_level();
+        let words = rules.values().flat_map(|text| text.split([' ', '(', ')']));
+        if words.filter_map(|word| word.strip_prefix(['+', '-'])).any(|name| format_level_of(name) > level) {
             return Err(CommandError::refused(Refusal::UpgradeUnfinished));
         }
         Ok((rules, value))
@@ -304,4 +304,16 @@ impl FollowedUsers {
         }
         self.without_users = Some(registry.cluster);
     }
+}
+
+/// The format level that a user's rule about this command or category needs.
+fn format_level_of(name: &str) -> FormatLevel {
+    if ["@json", "@search", "json.", "ft.", "hf.shard"].iter().any(|start| name.starts_with(start)) {
+        return FormatLevel::DOCUMENTS;
+    }
+    let command = name.split_once('|').map_or(name, |(command, _)| command);
+    let group_of_command = || CommandId::lookup(command.as_bytes()).map(|id| id.spec().documentation.group);
+    let group = name.strip_prefix('@').or_else(group_of_command);
+    let extension = extension_types::ALL.iter().find(|it| Some(it.info.folder) == group);
+    extension.map_or(FormatLevel::FIRST, |it| it.info.format_level)
 }

@@ -72,6 +72,9 @@ pub type NeedsFile = &'static str;
 pub const PARTITIONED: NeedsFile =
     "Redis cannot hold a partitioned sorted set, and this shard has parts of such a set";
 
+/// The shard has a value of an extension type. Redis's modules use other layouts for such values.
+pub const EXTENSION_TYPE: NeedsFile = "Redis cannot read holdfast's values of an extension type";
+
 /// A value or a library is in a format that this version cannot decode.
 pub const UNREADABLE: NeedsFile = "a newer version has written a value or a library";
 
@@ -208,6 +211,9 @@ impl Commands {
         if is_partitioned(Some(value.as_ref())) {
             return Err(PARTITIONED);
         }
+        if matches!(value, Value::Extension(_)) {
+            return Err(EXTENSION_TYPE);
+        }
         let at_ms = match expiry {
             Expiry::Clear => 0,
             Expiry::At(at_ms) => at_ms.max(1),
@@ -320,6 +326,7 @@ impl Commands {
                     self.add_with(&[b"JSON.ARRINSERT", key, &path, &digits(start)], &values);
                 }
             }
+            Mutation::Extension { .. } => return Err(EXTENSION_TYPE),
             Mutation::SetAdd { key, members } => self.add_with(&[b"SADD", key], members),
             Mutation::SetRemove { key, members } => self.add_with(&[b"SREM", key], members),
             Mutation::SortedSetAdd { key, entries } => {

@@ -2,6 +2,7 @@
 //! from there. Concurrent changes stay in memory until the file is written, so writing must not wait for a
 //! slow client.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use holdfast_commands::partitioned_set::is_partitioned;
@@ -15,7 +16,7 @@ use holdfast_storage::rdb::file::{Checksum, PartWriter, TOKENS_FACT};
 use holdfast_storage::store::{DatasetSnapshotError, Store, TemporaryFile};
 use holdfast_storage::types::ValueRef;
 
-use super::commands::{BYTES_MAX, Commands, PARTITIONED, UNREADABLE};
+use super::commands::{BYTES_MAX, Commands, EXTENSION_TYPE, PARTITIONED, UNREADABLE};
 use super::host::Host;
 use super::replicas::{Place, ReplconfOptions};
 use crate::acl::lines::STORED_KEY;
@@ -90,6 +91,7 @@ pub fn make_file(
     // master's. The replica gets such an element later if the element is put back into its list.
     returning.retain(|_, _| options.is_file_only && !options.is_functions_only);
     let mut has_documents = false;
+    let mut extension_types = BTreeSet::new();
     snapshot.read(|database, key, value, expires_at_ms| {
         match (database, value.whole()) {
             (DatabaseId::SYSTEM, Some(ValueRef::String(stored))) if !is_note(key) && key != STORED_KEY => {
@@ -113,7 +115,18 @@ pub fn make_file(
                 return Err(format!("{PARTITIONED}: \"{}\"", key.escape_ascii()).into());
             }
             (DatabaseId::PARTS, _) => return Err(PARTITIONED.into()),
+            // A replica would lose its data when it fails to load the file.
+            (_, Some(ValueRef::Extension(value))) if !options.is_file_only => {
+                let name = value.info().name;
+                return Err(format!("{EXTENSION_TYPE}: \"{}\" has the type {name}", key.escape_ascii()).into());
+            }
             (_, whole) => {
+                if let Some(ValueRef::Extension(value)) = whole && extension_types.insert(value.info().name) {
+                    tracing::warn!(
+                        r#type = value.info().name,
+                        "the RDB file contains values of an extension type: only holdfast can read the file"
+                    );
+                }
                 if matches!(whole, Some(ValueRef::Json(_))) && !std::mem::replace(&mut has_documents, true) {
                     tracing::warn!(
                         "the RDB file for Redis contains JSON documents: a server without the JSON module will refuse the file"

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 
 use holdfast_protocol::command_table::{ArgumentSpec, CommandId, CommandSpec, Flag};
 use holdfast_storage::slots::held_slots_walked;
+use holdfast_storage::types::extension_types;
 use holdfast_test_support::reply::Reply;
+use holdfast_test_support::type_examples::{Examples, Role};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::{Outcome, run_request};
@@ -95,9 +97,12 @@ struct CallMaker {
 impl CallMaker {
     fn add_call(&mut self) -> Vec<String> {
         self.words = self.spec.name.split('|').map(str::to_owned).collect();
-        match WRITTEN_OUT.iter().find(|(name, _)| *name == self.spec.name) {
-            Some((_, words)) => words.split(' ').for_each(|word| match word {
+        let written_out = WRITTEN_OUT.iter().find(|(name, _)| *name == self.spec.name);
+        match written_out.map(|(_, words)| (*words).to_owned()).or_else(|| example(self.spec, Role::Measured))
+        {
+            Some(words) => words.split(' ').for_each(|word| match word {
                 "K" | "destination" => self.add_key(word),
+                "NEW" => self.add_key("destination"),
                 word => self.words.push(word.to_owned()),
             }),
             None => self.add_required(self.spec.documentation.arguments, 1),
@@ -156,6 +161,19 @@ impl CallMaker {
     }
 }
 
+fn is_extension_type(group: &str) -> bool {
+    extension_types::ALL.iter().any(|registration| registration.info.folder == group)
+}
+
+/// The arguments with which the examples of an extension type list this command in this role.
+fn example(spec: &CommandSpec, role: Role) -> Option<String> {
+    let group = Some(spec.documentation.group).filter(|group| is_extension_type(group))?;
+    Examples::of(group).commands(role, "K", 1).iter().find_map(|command| {
+        let (name, arguments) = command.split_once(' ').unwrap_or((command, ""));
+        name.eq_ignore_ascii_case(spec.name).then(|| arguments.to_owned())
+    })
+}
+
 /// The type of value that a command works on.
 fn type_for(spec: &CommandSpec) -> &'static str {
     match spec.documentation.group {
@@ -163,6 +181,7 @@ fn type_for(spec: &CommandSpec) -> &'static str {
         "generic" if spec.name.starts_with("hf.") => "lock",
         "string" | "bitmap" => "string",
         group @ ("hash" | "list" | "set" | "stream" | "geo" | "hyperloglog" | "json") => group,
+        group if is_extension_type(group) => group,
         _ => "sorted-set",
     }
 }
@@ -242,6 +261,12 @@ impl Bench {
                     "GEOADD {key} {}",
                     each(&|number| format!("{} 1 m{number}", 1.0 + number as f64 / 100.0))
                 ),
+                _ if is_extension_type(kind) => {
+                    let examples = Examples::of(kind);
+                    let changes = (1..=size).flat_map(|number| examples.commands(Role::Change, &key, number));
+                    Vec::from_iter(examples.commands(Role::Small, &key, 0).into_iter().chain(changes))
+                        .join("\n")
+                }
                 _ => {
                     let entries =
                         Vec::from_iter((1..=size).map(|number| format!("XADD {key} {number}-1 m 1")));
@@ -422,7 +447,9 @@ fn no_command_costs_more_at_ten_times_the_size_than_its_row_declares() {
         subcommands => subcommands,
     });
     let is_left_out = |spec: &CommandSpec| {
-        spec.has(Flag::Admin) || LEFT_OUT.iter().any(|(name, _)| spec.name.starts_with(name))
+        spec.has(Flag::Admin)
+            || LEFT_OUT.iter().any(|(name, _)| spec.name.starts_with(name))
+            || example(spec, Role::Unmeasured).is_some()
     };
     let mut checked = 0;
     let mut faults = Vec::new();

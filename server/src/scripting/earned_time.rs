@@ -196,7 +196,7 @@ fn units_of_key(data: &LockedSlots<'_>, key: &[u8]) -> u64 {
     let elements = match keys.peek(key, data.now_ms()) {
         None => return 0,
         Some(ValueRef::String(text)) => return (1 + text.len() / UNIT_BYTES) as u64,
-        Some(ValueRef::Json(_)) => 0,
+        Some(ValueRef::Json(_) | ValueRef::Extension(_)) => 0,
         Some(ValueRef::Hash(hash)) => hash.len(),
         Some(ValueRef::List(list)) => list.len(),
         Some(ValueRef::Set(set)) => set.len(),

@@ -31,6 +31,8 @@ impl FormatLevel {
     pub const SHARD_MESSAGES: Self = Self(2);
     /// Version 1.1: the registry marks the shards that an operator has drained.
     pub const DRAINED_SHARDS: Self = Self(2);
+    /// Version 1.1: the mutation and the encoded values of extension types.
+    pub const EXTENSION_TYPES: Self = Self(2);
     const NEWEST: Self = Self::DOCUMENTS;
     /// The level of the later version that tests simulate.
     pub const PLAYED: Self = Self(Self::NEWEST.0 + 1);

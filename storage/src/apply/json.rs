@@ -41,7 +41,8 @@ fn change_of(mutation: &Mutation<'_>) -> Option<(Place, Edit<'static>)> {
         ),
         Mutation::JsonAppend { place, text: more, .. } => (place, Edit::Append(text(more)?)),
         mutations_of!(
-            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, List, Set, SortedSet, Stream
+            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, List, Set, SortedSet, Stream,
+            Extension
         ) => {
             unreachable!("only mutations of documents come here")
         }

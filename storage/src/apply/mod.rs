@@ -13,6 +13,8 @@
 
 /// The result of applying a mutation.
 mod outcome;
+/// The mutation of extension types.
+mod extension;
 /// Mutations of JSON documents.
 pub(crate) mod json;
 /// Mutations of streams.
@@ -108,6 +110,9 @@ pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, Ap
         }
         mutations_of!(Stream) => stream::apply(keys, mutation),
         mutations_of!(Json) => json::apply(keys, mutation),
+        Mutation::Extension { key, type_number, operation } => {
+            extension::apply(keys, key, *type_number, operation)
+        }
         // The slot applies these mutations itself, because they concern more than the keys of one database.
         Mutation::Database { .. } | Mutation::SwapDatabases { .. } | Mutation::Move { .. } => {
             Ok(Applied::NOTHING)
@@ -127,9 +132,9 @@ pub(crate) fn check_replacement(keys: &Keyspace, mutation: &Mutation<'_>) -> Res
         }
         Mutation::Restore { value, .. } => Ok(value_format::decode(value).map(drop)?),
         Mutation::SetInteger { .. } | Mutation::Delete { .. } => Ok(()),
-        mutations_of!(Expiry, MoreItems, Databases, String, Hash, List, Set, SortedSet, Stream, Json) => {
-            Ok(())
-        }
+        mutations_of!(
+            Expiry, MoreItems, Databases, String, Hash, List, Set, SortedSet, Stream, Json, Extension
+        ) => Ok(()),
     }
 }
 
@@ -198,7 +203,8 @@ fn fits(mutation: &Mutation<'_>, length: u64) -> bool {
         }
         Mutation::ListPush { .. } | Mutation::ListRemoveEqual { .. } => true,
         mutations_of!(
-            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, Set, SortedSet, Stream, Json
+            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, Set, SortedSet, Stream, Json,
+            Extension
         ) => false,
     }
 }
@@ -235,7 +241,8 @@ fn change_list(list: &mut List, mutation: &Mutation<'_>) -> Applied {
             tail + *start as usize
         }
         mutations_of!(
-            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, Set, SortedSet, Stream, Json
+            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, Set, SortedSet, Stream, Json,
+            Extension
         ) => unreachable!("only list mutations come here"),
     };
     Applied { changed, added: 0 }

@@ -1,6 +1,6 @@
 //! The result of applying a mutation.
 
-use holdfast_ids::UPGRADE_UNFINISHED;
+use holdfast_ids::{NEEDS_NEWER, UPGRADE_UNFINISHED};
 
 use crate::types::value_format::ValueFault;
 
@@ -43,6 +43,12 @@ pub enum ApplyError {
     /// A text is not valid JSON, or the path does not exist in the document.
     #[error("the mutation {0} cannot be applied to the key's JSON document")]
     Document(&'static str),
+    /// An operation of the extension type with this name is malformed, or contradicts the key's value.
+    #[error("an operation of the type {0} is malformed, or cannot be applied to the key's value")]
+    Operation(&'static str),
+    /// The extension type with this number is unknown, or does not know the operation.
+    #[error("an operation of the extension type {0} is not known to this version: {NEEDS_NEWER}")]
+    UnknownOperation(u64),
     /// The value cannot be read.
     #[error("the mutation Restore contains a value that cannot be read: {0}")]
     Value(#[from] ValueFault),
@@ -55,6 +61,9 @@ impl ApplyError {
     /// Whether the mutation is valid, and was refused only because it needs newer formats than this node
     /// supports or has enabled.
     pub fn is_newer(&self) -> bool {
-        matches!(self, Self::Value(ValueFault::Unknown { .. }) | Self::UpgradeUnfinished(_))
+        matches!(
+            self,
+            Self::Value(ValueFault::Unknown { .. }) | Self::UnknownOperation(_) | Self::UpgradeUnfinished(_)
+        )
     }
 }

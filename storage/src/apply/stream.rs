@@ -89,7 +89,8 @@ pub(super) fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Appl
             }
         }),
         mutations_of!(
-            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, List, Set, SortedSet, Json
+            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, List, Set, SortedSet, Json,
+            Extension
         ) => unreachable!("only mutations of streams come here"),
     }
 }

@@ -26,6 +26,7 @@ macro_rules! mutations_of {
             IdempotencySet IdempotencyAdd IdempotencyExpired)
     };
     (Json) => { $crate::mutations_of!(@ JsonPut JsonRemove JsonSplice JsonAppend) };
+    (Extension) => { $crate::mutations_of!(@ Extension) };
     (@ $($name:ident)+) => { $($crate::mutation::Mutation::$name { .. })|+ };
     ($first:ident, $($more:ident),+) => { $crate::mutations_of!($first) $(| $crate::mutations_of!($more))+ };
 }

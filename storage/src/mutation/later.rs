@@ -6,7 +6,7 @@ use super::Mutation;
 use super::body::{DecodeError, decode_body};
 use super::fragments::Fragment;
 use crate::mutations_of;
-use crate::types::value_format;
+use crate::types::{extension_types, value_format};
 
 impl Mutation<'_> {
     /// The lowest format level (the version of the formats that a node may write) that supports this
@@ -18,6 +18,11 @@ impl Mutation<'_> {
                 FormatLevel::PLAYED
             }
             mutations_of!(Json) => FormatLevel::DOCUMENTS,
+            // An unknown operation is reported when it is applied.
+            Self::Extension { type_number, operation, .. } => {
+                extension_types::inspect(*type_number, operation)
+                    .map_or(FormatLevel::EXTENSION_TYPES, |info| info.format_level)
+            }
             Self::Restore { value, .. } => value_format::format_level(value),
             Self::SetString { .. } | Self::SetInteger { .. } | Self::Delete { .. } => FormatLevel::FIRST,
             mutations_of!(
@@ -31,7 +36,7 @@ impl Mutation<'_> {
 /// `each` with the body's mutations. For a mutation that is split into fragments, only the opcode is checked.
 ///
 /// # Errors
-/// For an unknown opcode, field or type of value. Other faults show when the body is applied.
+/// For an unknown opcode, field, type of value or operation. Other faults show when the body is applied.
 pub fn check_known(body: &[u8], mut each: impl FnMut(&Mutation<'_>)) -> Result<(), DecodeError> {
     let body = match Fragment::of(body) {
         None => body,
@@ -49,6 +54,12 @@ pub fn check_known(body: &[u8], mut each: impl FnMut(&Mutation<'_>)) -> Result<(
                 index,
                 reason: "unknown type of value".to_owned(),
             });
+        }
+        if let Mutation::Extension { type_number, operation, .. } = &mutation
+            && extension_types::inspect(*type_number, operation).is_none()
+        {
+            let reason = "unknown extension type or operation".to_owned();
+            unknown.get_or_insert(DecodeError { is_newer: true, index, reason });
         }
         index += 1;
         each(&mutation);

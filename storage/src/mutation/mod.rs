@@ -41,6 +41,7 @@ use holdfast_ids::{DatabaseId, FormatLevel};
 use serde::de::SeqAccess;
 
 use crate::mutations_of;
+use crate::types::extension_types;
 pub use crate::types::list::ListEnd;
 use crate::types::stream::{Counters, StreamId};
 pub(crate) use body::peek_key;
@@ -266,6 +267,9 @@ mutations! {
         JsonSplice { key: Bin<'a>, place: Bin<'a>, start: u64, removed: u64, values: Bin<'a> } = 49,
         /// Appends the string `text` to the string at this place of a JSON document.
         JsonAppend { key: Bin<'a>, place: Bin<'a>, text: Bin<'a> } = 50,
+        /// Applies `operation` to the key's value, which has the extension type with this number. The type
+        /// defines the operation's bytes. If the key is missing, the operation is applied to an empty value.
+        Extension { key: Bin<'a>, type_number: u64, operation: Bin<'a> } = 51,
     }
 }
 
@@ -285,6 +289,9 @@ impl Mutation<'_> {
             | Self::IdempotencyExpired { count, .. } => *count > 10_000,
             Self::SortedSetRemoveRange { count, .. } => *count > 1000,
             Self::SpliceString { offset, .. } => *offset > 16 << 20,
+            Self::Extension { type_number, operation, .. } => {
+                extension_types::inspect(*type_number, operation).is_some_and(|info| info.may_take_long)
+            }
             mutations_of!(Replacing, Expiry, MoreItems, Databases, Hash, Set, Json) => false,
             mutations_of!(@ Rename ListPush ListSet ListInsert ListRemove ListTrim) => false,
             mutations_of!(@ SortedSetAdd SortedSetRemove StreamAdd StreamDelete StreamSet GroupSet) => false,

@@ -139,7 +139,7 @@ pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Ea
         | Mutation::IdempotencySet { .. }
         | Mutation::IdempotencyAdd { .. }
         | Mutation::IdempotencyExpired { .. }
-        | mutations_of!(Databases, Json) => each(mutation),
+        | mutations_of!(Databases, Json, Extension) => each(mutation),
     }
 }
 

@@ -106,7 +106,8 @@ fn one_of_each() -> Vec<Mutation<'static>> {
             removed: 0,
             values: bin("[2.5]"),
         },
-        Mutation::JsonAppend { key, place: bin(r#"["a",0]"#), text: bin(r#""t""#) },
+        Mutation::JsonAppend { key: key.clone(), place: bin(r#"["a",0]"#), text: bin(r#""t""#) },
+        Mutation::Extension { key, type_number: 255, operation: bin("+line") },
     ]
 }
 

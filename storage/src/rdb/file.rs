@@ -237,7 +237,7 @@ impl<R: Read> FileReader<R> {
                 }
                 module => Item::ModuleData(module),
             },
-            MODULE_VALUE if !is_json(Reader::from_file(&bytes[1..])) => {
+            MODULE_VALUE if !is_known_module(Reader::from_file(&bytes[1..])) => {
                 let name = reader.string()?.into_owned();
                 Item::ForeignKey(skip_module(reader)?, name)
             }
@@ -263,10 +263,11 @@ impl<R: Read> FileReader<R> {
     }
 }
 
-/// Whether the key and the module id that come next belong to a JSON document. If the input ends before that
-/// is known, this returns `false`, and [`skip_module`] then detects the end of the input too.
-fn is_json(mut reader: Reader<'_>) -> bool {
-    reader.string().is_some() && reader.number() == Some(JSON_MODULE)
+/// Whether the key and the module id that come next belong to a JSON document or to an extension type. If the
+/// input ends before that is known, this returns `false`, and [`skip_module`] then detects the end too.
+fn is_known_module(mut reader: Reader<'_>) -> bool {
+    let module = reader.string().and_then(|_key| reader.number());
+    module.is_some_and(|module| module == JSON_MODULE || read::extension_type(module).is_some())
 }
 
 /// The first number in a module's data. The data follows the module's id and a number that says when the data
@@ -366,7 +367,7 @@ impl<W: Write> PartWriter<W> {
     }
 
     /// As [`Self::key`], for a value that is given in parts. Each call of `parts` must iterate over the whole
-    /// value. A stream has only one part.
+    /// value. A stream, and a value of an extension type, has only one part.
     pub fn key_in_parts(
         &mut self,
         database: u8,

@@ -28,6 +28,9 @@ pub(super) const ARRAY: u8 = 28;
 /// The module id that follows [`MODULE_VALUE`] for a JSON document. It encodes the name `ReJSON-RL` and the
 /// version 3.
 pub(super) const JSON_MODULE: u64 = 0x45e2_5238_df91_2c03;
+/// The module id of an extension type is this number plus the type's number. It encodes the name `holdfast-`,
+/// so no other server mistakes the contents for those of its own module.
+pub(super) const EXTENSION_MODULE: u64 = 0x8689_5d7d_ab2d_f800;
 /// Opcodes in a module's data: `MODULE_STRING` precedes a string, and `MODULE_END` ends the data.
 pub(super) const MODULE_STRING: u64 = 5;
 pub(super) const MODULE_END: u64 = 0;

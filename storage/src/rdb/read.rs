@@ -8,17 +8,18 @@ use holdfast_json::Text;
 use super::bytes::Reader;
 use super::compact_lists::CompactReader;
 use super::kinds::{
-    EXPIRING_HASH, EXPIRING_HASH_LISTPACK, HASH, HASH_LISTPACK, HASH_ZIPLIST, JSON_MODULE, LIST,
-    LIST_LISTPACKS, LIST_ZIPLIST, LIST_ZIPLISTS, MODULE_END, MODULE_STRING, MODULE_VALUE, SET, SET_INTSET,
-    SET_LISTPACK, SORTED_SET, SORTED_SET_DIGITS, SORTED_SET_LISTPACK, SORTED_SET_ZIPLIST, STREAM, STREAM_7_0,
-    STREAM_7_2, STREAM_8_6, STREAM_8_8, STRING, VALKEY_EXPIRING_HASH,
+    EXPIRING_HASH, EXPIRING_HASH_LISTPACK, EXTENSION_MODULE, HASH, HASH_LISTPACK, HASH_ZIPLIST, JSON_MODULE,
+    LIST, LIST_LISTPACKS, LIST_ZIPLIST, LIST_ZIPLISTS, MODULE_END, MODULE_STRING, MODULE_VALUE, SET,
+    SET_INTSET, SET_LISTPACK, SORTED_SET, SORTED_SET_DIGITS, SORTED_SET_LISTPACK, SORTED_SET_ZIPLIST, STREAM,
+    STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8, STRING, VALKEY_EXPIRING_HASH,
 };
 use super::stream;
 use crate::log::ELEMENT_BYTES_MAX;
 use crate::number::parse_f64_lossy;
+use crate::types::extension_types::{self, Registration};
 use crate::types::list::ListEnd;
 use crate::types::sorted_set::Added;
-use crate::types::{Hash, Json, List, Set, SortedSet, StringRef, Value};
+use crate::types::{Extension, Hash, Json, List, Set, SortedSet, StringRef, Value};
 
 /// Redis's exclusive upper limit for a field's expiry time, in ms since 1970. A greater number means damage.
 const EXPIRY_MS_MAX: u64 = 1 << 48;
@@ -61,14 +62,37 @@ pub fn contents(kind: u8, reader: &mut Reader<'_>, is_valkeys: bool) -> Option<V
         kind @ (STREAM | STREAM_7_0 | STREAM_7_2 | STREAM_8_6 | STREAM_8_8) => {
             stream::read(kind, reader).map(Value::Stream)
         }
-        MODULE_VALUE if reader.number()? == JSON_MODULE && reader.number()? == MODULE_STRING => {
-            let text = reader.string()?;
-            // Memory is needed twice: for the compact JSON text, and for the document that is built from it.
-            reader.check_room(2 * text.len())?;
-            (reader.number()? == MODULE_END).then_some(())?;
-            Some(Value::Json(Json::of(&Text::parse(&text).ok()?)))
-        }
+        MODULE_VALUE => match reader.number()? {
+            JSON_MODULE => json(reader).map(Value::Json),
+            module => extension(extension_type(module)?, reader).map(Value::Extension),
+        },
         _ => None,
+    }
+}
+
+/// The extension type whose values are written with this module id.
+pub fn extension_type(module: u64) -> Option<&'static Registration> {
+    extension_types::with_number(module.checked_sub(EXTENSION_MODULE)?)
+}
+
+fn json(reader: &mut Reader<'_>) -> Option<Json> {
+    (reader.number()? == MODULE_STRING).then_some(())?;
+    let text = reader.string()?;
+    // Memory is needed twice: for the compact JSON text, and for the document that is built from it.
+    reader.check_room(2 * text.len())?;
+    (reader.number()? == MODULE_END).then_some(())?;
+    Some(Json::of(&Text::parse(&text).ok()?))
+}
+
+fn extension(registration: &Registration, reader: &mut Reader<'_>) -> Option<Extension> {
+    let mut value = (registration.empty)();
+    loop {
+        match reader.number()? {
+            MODULE_STRING => value.push_item(&reader.string()?).ok()?,
+            MODULE_END if value.item_count() > 0 => return Some(value),
+            _ => return None,
+        }
+        reader.check_room(value.memory_bytes())?;
     }
 }
 

@@ -48,6 +48,7 @@ fn to_text(value: &Value) -> String {
     let words: Vec<String> = match value.as_ref() {
         ValueRef::String(string) => vec![text(string.bytes(&mut itoa::Buffer::new()))],
         ValueRef::Json(json) => vec![json.root().to_string()],
+        ValueRef::Extension(value) => value.items().map(|item| text(&item)).collect(),
         ValueRef::List(list) => list.iter().map(text).collect(),
         ValueRef::Set(set) => {
             let mut members: Vec<String> = set.iter().map(|member| text(&member)).collect();

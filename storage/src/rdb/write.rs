@@ -2,8 +2,8 @@
 
 use super::bytes::Writer;
 use super::kinds::{
-    EXPIRING_HASH, HASH, JSON_MODULE, LIST, MODULE_END, MODULE_STRING, MODULE_VALUE, SET, SORTED_SET, STREAM,
-    STREAM_7_0, STRING, VALKEY_EXPIRING_HASH,
+    EXPIRING_HASH, EXTENSION_MODULE, HASH, JSON_MODULE, LIST, MODULE_END, MODULE_STRING, MODULE_VALUE, SET,
+    SORTED_SET, STREAM, STREAM_7_0, STRING, VALKEY_EXPIRING_HASH,
 };
 use super::stream;
 use crate::types::ValueRef;
@@ -20,8 +20,9 @@ pub enum Dialect {
     Oldest,
 }
 
-/// The header that precedes a value's items. A value other than a stream may be given in several parts. In
-/// that case, first pass every part to [`Self::add`], and then pass every part to [`Self::write_items`].
+/// The header that precedes a value's items. A value may be given in several parts, unless it is a stream
+/// or has an extension type. First pass every part to [`Self::add`], and then pass every part to
+/// [`Self::write_items`].
 pub struct Head {
     now_ms: u64,
     form: Dialect,
@@ -30,12 +31,14 @@ pub struct Head {
     count: u64,
     /// The earliest expiry of a hash's fields.
     first_ms: Option<u64>,
+    /// The number of the extension type, if the value has such a type.
+    extension: Option<u8>,
 }
 
 impl Head {
     /// Creates the header for writing a value as of the time `now_ms`.
     pub fn new(now_ms: u64, form: Dialect) -> Self {
-        Self { now_ms, form, kind: None, count: 0, first_ms: None }
+        Self { now_ms, form, kind: None, count: 0, first_ms: None, extension: None }
     }
 
     /// Updates the header for one more part of the value.
@@ -49,6 +52,10 @@ impl Head {
             ValueRef::Stream(stream) if is_oldest || stream.are_counters_evident() => (STREAM, 0),
             ValueRef::Stream(_) => (STREAM_7_0, 0),
             ValueRef::Json(json) => (MODULE_VALUE, json.text_bytes()),
+            ValueRef::Extension(value) => {
+                self.extension = Some(value.info().number);
+                (MODULE_VALUE, 0)
+            }
             ValueRef::Hash(hash) => {
                 let Some(live) = hash.at(self.now_ms) else { return };
                 if hash.volatile_len() > 0 && !is_oldest {
@@ -67,6 +74,9 @@ impl Head {
     pub fn write(&self, writer: &mut Writer<'_>) {
         if let (Some(EXPIRING_HASH), Some(first_ms)) = (self.kind, self.first_ms) {
             writer.word(first_ms);
+        }
+        if let Some(number) = self.extension {
+            return writer.number(EXTENSION_MODULE + u64::from(number));
         }
         if self.kind == Some(MODULE_VALUE) {
             writer.number(JSON_MODULE);
@@ -92,6 +102,13 @@ impl Head {
             ValueRef::Stream(entries) => stream::write(entries, self.kind == Some(STREAM_7_0), writer),
             ValueRef::Json(json) => {
                 json.write(&mut |piece| writer.raw(piece.as_bytes()));
+                writer.number(MODULE_END);
+            }
+            ValueRef::Extension(value) => {
+                for item in value.items() {
+                    writer.number(MODULE_STRING);
+                    writer.string(&item);
+                }
                 writer.number(MODULE_END);
             }
             ValueRef::Hash(hash) => {

@@ -36,7 +36,13 @@ pub fn prefetch_members(slots: &Slots, key: &[u8], members: &Members<'_>) {
             Some(ValueRef::Hash(hash)) => hash.prefetch(members.iter().map(|args| args.next)),
             Some(ValueRef::Set(set)) => set.prefetch(members.iter().map(|args| args.next)),
             Some(ValueRef::SortedSet(set)) => set.prefetch(members.iter().map(|args| args.last)),
-            Some(ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_) | ValueRef::Json(_))
+            Some(
+                ValueRef::String(_)
+                | ValueRef::List(_)
+                | ValueRef::Stream(_)
+                | ValueRef::Json(_)
+                | ValueRef::Extension(_),
+            )
             | None => {}
         }
     });

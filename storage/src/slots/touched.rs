@@ -67,7 +67,7 @@ impl Touched {
                     }
                 }
             }
-            mutations_of!(String, List, Set, SortedSet, Stream) => {}
+            mutations_of!(String, List, Set, SortedSet, Stream, Extension) => {}
         }
     }
 }

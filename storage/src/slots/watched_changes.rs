@@ -48,7 +48,7 @@ fn touch(watchers: &mut Watchers, mutation: &Mutation<'_>) {
         | Mutation::StreamDelete { .. }
         | Mutation::StreamTrim { .. }
         | Mutation::StreamSet { .. }
-        | mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Json) => {
+        | mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Json, Extension) => {
             if let Some(key) = mutation.key() {
                 watchers.touch(key);
             }

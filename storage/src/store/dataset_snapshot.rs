@@ -148,8 +148,8 @@ impl DatasetSnapshot<'_> {
 
 /// A value of a snapshot.
 pub enum SnapshotValue<'f> {
-    /// A value that is held in memory as a whole: a small value, a value of the system database, or a stream,
-    /// whose parts are not valid values by themselves.
+    /// A value that is held in memory as a whole: a small value, a value of the system database, or a stream
+    /// or a value of an extension type, whose parts are not valid values by themselves.
     Whole(Value),
     /// The offsets and lengths of the parts in a file.
     Parts(&'f TemporaryFile, &'f [(u64, usize)]),
@@ -163,7 +163,10 @@ impl<'f> SnapshotValue<'f> {
     ) -> Result<Self, DatasetSnapshotError> {
         let read = |&(offset, length)| file.read(offset, length);
         let mut value = value_format::decode(&read(&places[0])?)?;
-        if places.len() > 1 && database != DatabaseId::SYSTEM && !matches!(value, Value::Stream(_)) {
+        if places.len() > 1
+            && database != DatabaseId::SYSTEM
+            && !matches!(value, Value::Stream(_) | Value::Extension(_))
+        {
             return Ok(Self::Parts(file, places));
         }
         for place in &places[1..] {

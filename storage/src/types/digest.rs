@@ -71,6 +71,10 @@ pub fn of_value(value: ValueRef<'_>) -> u64 {
             json.write(&mut |piece| mix = piece.bytes().map(u64::from).fold(mix, Mix::word));
             (7, json.text_bytes(), mix.finish())
         }
+        ValueRef::Extension(value) => {
+            let kind = value.info().number.into();
+            (kind, value.item_count(), value.items().fold(Mix(kind), |mix, item| mix.bytes(&item)).finish())
+        }
     };
     Mix(kind).word(length as u64).word(contents).finish()
 }

@@ -14,7 +14,10 @@ use std::ops::Range;
 use super::heap_block::{HEAP_BLOCK_MAX, HeapBlock, Kind, ShortBlockWord, SmallOrLarge, Word};
 use super::packed::{Integer, Length, take_length};
 use super::table::Keyed;
-use super::{Hash, Json, List, Set, SortedSet, Stream, StringRef, Value, ValueRef, long_string};
+use super::{
+    Extension, Hash, Json, List, Set, SortedSet, Stream, StringRef, Value, ValueRef, extension_types,
+    long_string,
+};
 
 /// Longest string, in bytes, that is stored in the bytes of its key's block. A longer one has a vector of its
 /// own, which can grow without being moved each time.
@@ -48,6 +51,7 @@ pub(crate) enum HeaderValue {
     SortedSet(SortedSet),
     Stream(Box<Stream>),
     Json(Json),
+    Extension(Extension),
 }
 
 const _: () = assert!(size_of::<HeaderValue>() == 16 && size_of::<Entry>() == 8);
@@ -64,6 +68,7 @@ impl HeaderValue {
             Value::SortedSet(set) => Self::SortedSet(set),
             Value::Stream(stream) => Self::Stream(stream),
             Value::Json(json) => Self::Json(json),
+            Value::Extension(value) => Self::Extension(value),
         }
     }
 
@@ -77,6 +82,10 @@ impl HeaderValue {
             Self::SortedSet(_) => Self::SortedSet(SortedSet::default()),
             Self::Stream(_) => Self::Stream(Box::default()),
             Self::Json(_) => Self::Json(Json::default()),
+            Self::Extension(value) => {
+                let registration = extension_types::with_number(value.info().number.into());
+                Self::Extension((registration.expect("a stored value has a known type").empty)())
+            }
         }
     }
 
@@ -90,6 +99,7 @@ impl HeaderValue {
             Self::SortedSet(set) => ValueRef::SortedSet(set),
             Self::Stream(stream) => ValueRef::Stream(stream),
             Self::Json(json) => ValueRef::Json(json),
+            Self::Extension(value) => ValueRef::Extension(value),
         }
     }
 
@@ -103,6 +113,7 @@ impl HeaderValue {
             Self::SortedSet(set) => set.memory_bytes(),
             Self::Stream(stream) => stream.memory_bytes(),
             Self::Json(json) => json.memory_bytes(),
+            Self::Extension(value) => value.memory_bytes(),
         }
     }
 }
@@ -265,6 +276,7 @@ impl Entry {
                 HeaderValue::SortedSet(set) => Value::SortedSet(set),
                 HeaderValue::Stream(stream) => Value::Stream(stream),
                 HeaderValue::Json(json) => Value::Json(json),
+                HeaderValue::Extension(value) => Value::Extension(value),
             },
             Kind::Small(_) => unreachable!("only strings are in their key's block"),
         }
@@ -462,7 +474,10 @@ impl Entry {
             HeaderValue::List(list) => list.relocate(),
             HeaderValue::Set(set) => set.relocate(),
             HeaderValue::SortedSet(set) => set.relocate(),
-            HeaderValue::Text(_) | HeaderValue::Stream(_) | HeaderValue::Json(_) => {}
+            HeaderValue::Text(_)
+            | HeaderValue::Stream(_)
+            | HeaderValue::Json(_)
+            | HeaderValue::Extension(_) => {}
         }
     }
 

@@ -42,6 +42,8 @@ pub(crate) mod set;
 pub(crate) mod sorted_set;
 /// Streams: entries ordered by ID, and the consumer groups that read them.
 pub mod stream;
+/// The list of the data types that are known only through a trait.
+pub mod extension_types;
 /// A value of any type, owned or borrowed.
 pub(crate) mod value;
 /// A key with its value, expiry and last use, in one block.
@@ -51,6 +53,7 @@ pub mod digest;
 /// FORMAT: one value as bytes.
 pub mod value_format;
 
+pub use extension_types::Extension;
 pub use hash::{Hash, LiveHash};
 pub use holdfast_json::Json;
 pub use list::List;

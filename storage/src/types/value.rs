@@ -1,6 +1,7 @@
 //! A value of any type: [`Value`] owns one, [`ValueRef`] borrows one.
 
-use super::{Hash, Json, List, Set, SortedSet, Stream};
+use super::extension_types::{self, TypeInfo};
+use super::{Extension, Hash, Json, List, Set, SortedSet, Stream};
 use crate::number::parse_i64;
 
 /// Longest string, in bytes, that OBJECT ENCODING reports as `embstr`, as in Redis.
@@ -24,6 +25,8 @@ pub enum Value {
     Stream(Box<Stream>),
     /// A JSON document.
     Json(Json),
+    /// A value of an extension type.
+    Extension(Extension),
 }
 
 /// A borrowed string, in the form in which it is stored. It has no `==`, because digits can be stored in
@@ -93,6 +96,8 @@ pub enum ValueRef<'a> {
     Stream(&'a Stream),
     /// A JSON document.
     Json(&'a Json),
+    /// A value of an extension type.
+    Extension(&'a Extension),
 }
 
 impl Value {
@@ -115,6 +120,7 @@ impl Value {
             Self::SortedSet(set) => ValueRef::SortedSet(set),
             Self::Stream(stream) => ValueRef::Stream(stream),
             Self::Json(json) => ValueRef::Json(json),
+            Self::Extension(value) => ValueRef::Extension(value),
         }
     }
 }
@@ -131,6 +137,7 @@ pub enum Type {
     SortedSet,
     Stream,
     Json,
+    Extension(&'static TypeInfo),
 }
 
 impl Type {
@@ -144,6 +151,7 @@ impl Type {
             Self::SortedSet => "zset",
             Self::Stream => "stream",
             Self::Json => "ReJSON-RL",
+            Self::Extension(info) => info.name,
         }
     }
 
@@ -151,7 +159,8 @@ impl Type {
     pub fn named(name: &str) -> Option<Self> {
         let all =
             [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream, Self::Json];
-        all.into_iter().find(|it| it.name() == name)
+        let extensions = extension_types::ALL.iter().map(|registration| Self::Extension(registration.info));
+        all.into_iter().chain(extensions).find(|it| it.name() == name)
     }
 }
 
@@ -166,6 +175,7 @@ impl ValueRef<'_> {
             Self::SortedSet(_) => Type::SortedSet,
             Self::Stream(_) => Type::Stream,
             Self::Json(_) => Type::Json,
+            Self::Extension(value) => Type::Extension(value.info()),
         })
     }
 
@@ -174,7 +184,7 @@ impl ValueRef<'_> {
         match self {
             Self::String(StringRef::Int(_)) => "int",
             Self::String(StringRef::Bytes(bytes)) if bytes.len() <= EMBSTR_MAX => "embstr",
-            Self::String(_) | Self::Json(_) => "raw",
+            Self::String(_) | Self::Json(_) | Self::Extension(_) => "raw",
             Self::Hash(hash) => hash.encoding(),
             Self::List(list) => list.encoding(),
             Self::Set(set) => set.encoding(),

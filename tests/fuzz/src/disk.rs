@@ -18,7 +18,7 @@ use holdfast_storage::log::{RecordView, reader};
 use holdfast_storage::mutation::decode_body;
 use holdfast_storage::node_state::SlotSnapshotRows;
 use holdfast_storage::slots::Slots;
-use holdfast_storage::types::value_format;
+use holdfast_storage::types::{extension_types, value_format};
 
 use crate::checksums::{next_part, write_crc};
 
@@ -41,6 +41,31 @@ pub fn value(input: &[u8]) {
     let mut twice = Vec::new();
     value_format::encode(again.as_ref(), &mut twice);
     assert_eq!(once.len(), twice.len(), "a value changes when it is written and read");
+}
+
+/// Operations and items of the extension type that the first byte names. Each of them follows a byte that is
+/// even for an operation. The resulting value must be the same when it is rebuilt from its items.
+pub fn extension_type(input: &[u8]) {
+    /// A short operation can create a huge value, which would take long to compare.
+    const COMPARED_BYTES_MAX: usize = 1 << 20;
+    let Some((number, mut input)) = input.split_first() else { return };
+    let Some(registration) = extension_types::with_number((*number).into()) else { return };
+    let mut value = (registration.empty)();
+    while let Some((selector, bytes)) = next_part(&mut input).split_first() {
+        if selector.is_multiple_of(2) {
+            value.copied_bytes_max(bytes);
+            let is_readable =
+                (registration.inspect)(bytes).is_some() & (registration.describe)(bytes).is_ok();
+            assert!(value.apply(bytes).is_err() || is_readable, "an unreadable operation was applied");
+        } else if value.push_item(bytes).is_err() {
+            return;
+        }
+    }
+    if value.memory_bytes() <= COMPARED_BYTES_MAX {
+        let mut rebuilt = (registration.empty)();
+        value.items().for_each(|item| rebuilt.push_item(&item).expect("a value's own items can be read"));
+        assert!(rebuilt.items().eq(value.items()), "a value changes when it is rebuilt");
+    }
 }
 
 fn record_of(body: &[u8], kind: RecordKind, sequence: u64, lsn: Lsn) -> Vec<u8> {

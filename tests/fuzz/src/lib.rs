@@ -27,9 +27,10 @@ pub mod mutate;
 pub type Target = fn(&[u8]);
 
 /// All targets; the corpus of each is in `corpus/<name>.hex`.
-pub const TARGETS: [(&str, Target); 25] = [
+pub const TARGETS: [(&str, Target); 26] = [
     ("value", disk::value),
     ("mutations", disk::mutations),
+    ("extension-types", disk::extension_type),
     ("log-record", disk::log_record),
     ("log-segment", disk::log_segment),
     ("image", disk::snapshot),

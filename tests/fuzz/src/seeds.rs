@@ -15,6 +15,7 @@ use holdfast_storage::checkpoint::slot_snapshot_format::{
 };
 use holdfast_storage::log::format::{RecordHeader, RecordKind, encode_record, finish_crcs};
 use holdfast_storage::mutation::{BodyBuilder, Expiry, ListEnd, Mutation};
+use holdfast_storage::types::extension_types::{self, Registration};
 
 /// Joins parts, each with its length in front, as `checksums::next_part` reads them.
 fn parts(parts: &[&[u8]]) -> Vec<u8> {
@@ -34,6 +35,18 @@ fn parts(parts: &[&[u8]]) -> Vec<u8> {
 
 fn bin(text: &'static str) -> Cow<'static, [u8]> {
     Cow::Borrowed(text.as_bytes())
+}
+
+/// Two inputs that build the type's sample value: one from operations, and one from items.
+fn operations_and_items(registration: &Registration) -> [Vec<u8>; 2] {
+    let operations = (registration.sample_operations)();
+    let mut value = (registration.empty)();
+    operations.iter().for_each(|operation| value.apply(operation).expect("a sample operation succeeds"));
+    let items = Vec::from_iter(value.items().map(Cow::into_owned));
+    [(0, operations), (1, items)].map(|(selector, steps)| {
+        let steps = steps.iter().flat_map(|step| parts(&[&[&[selector], &step[..]].concat()]));
+        std::iter::once(registration.info.number).chain(steps).collect()
+    })
 }
 
 fn bodies() -> Vec<Vec<u8>> {
@@ -196,6 +209,7 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
             "# a comment\nport 7000\nsave 3600 1 300 100\nmaxmemory 100mb\nappendfsync always\n",
             "bind 127.0.0.1 -::1\nrequirepass \"a \\\"b\\\" c\"\nclient-output-buffer-limit normal 0 0 0\ncluster-enabled yes\nsave \"\"\n",
         ]),
+        "extension-types" => extension_types::ALL.iter().flat_map(operations_and_items).collect(),
         "json" => texts(&[crate::documents::JSON_SEED]),
         "search" => texts(&[crate::documents::SEARCH_SEED, crate::documents::HYBRID_SEED]),
         "lua" => {

@@ -27,3 +27,5 @@ pub mod command_generator;
 pub mod templates;
 /// Makes Lua scripts from random bytes.
 pub mod lua_grammar;
+/// The example commands of the extension types.
+pub mod type_examples;

@@ -59,7 +59,7 @@ pub fn errors_without_a_row(files: &Files, sources: &[Source]) -> Vec<Finding> {
     let runbook: String =
         files.iter().filter(|(path, _)| path.starts_with(RUNBOOK)).map(|(_, text)| *text).collect();
     let is_of_node = |source: &&Source| {
-        ["server/", "storage/", "replication/"].iter().any(|it| source.path.starts_with(it))
+        ["server/", "storage/", "replication/", "types/"].iter().any(|it| source.path.starts_with(it))
     };
     let mut findings = Vec::new();
     for source in sources.iter().filter(is_of_node) {

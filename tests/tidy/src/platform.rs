@@ -73,7 +73,8 @@ pub fn bypasses(modules: &Modules) -> Vec<Finding> {
     let mut findings = BTreeMap::new();
     for (index, module) in modules.all.iter().enumerate() {
         let root = &modules.all[modules.ancestry(index)[0]];
-        let is_in_node = ["storage/", "replication/", "server/"].iter().any(|top| root.file.starts_with(top));
+        let is_in_node =
+            ["storage/", "replication/", "server/", "types/"].iter().any(|top| root.file.starts_with(top));
         let is_simulated = is_in_node || root.children.iter().any(is_platform);
         if !is_simulated || modules.ancestry(index).iter().any(is_platform) {
             continue;

@@ -1,4 +1,5 @@
-//! Every command of the table is sent by the random conversations, or is excused here.
+//! Every command of the table is sent by the random conversations, or is excused here. The commands of
+//! extension types are not checked, because the servers that the conversations compare with lack them.
 
 use crate::findings::Finding;
 use crate::source::Files;

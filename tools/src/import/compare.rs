@@ -90,9 +90,11 @@ fn print_of(value: ValueRef<'_>, gone_ms: u64) -> Option<u64> {
             });
             entries.chain(groups).fold(hashed(stream.counters().last_id), u64::wrapping_add)
         }
-        ValueRef::List(_) | ValueRef::Set(_) | ValueRef::SortedSet(_) | ValueRef::Json(_) => {
-            digest::of_value(value)
-        }
+        ValueRef::List(_)
+        | ValueRef::Set(_)
+        | ValueRef::SortedSet(_)
+        | ValueRef::Json(_)
+        | ValueRef::Extension(_) => digest::of_value(value),
     })
 }
 
@@ -263,7 +265,7 @@ impl Comparison {
         }
     }
 
-    /// Fingerprints of these keys on both sides. Keys of types that holdfast lacks count as equal.
+    /// Fingerprints of these keys on both sides. Keys of types that cannot be imported count as equal.
     fn prints(&self, sides: &mut Sides, part: Part, keys: &[&[u8]], large_bytes: i64) -> Result<Vec<Prints>> {
         let source = &mut sides.sources[part.shard];
         let about: Vec<Vec<&[u8]>> =
@@ -275,6 +277,7 @@ impl Comparison {
             };
             let length: &[u8] = match Type::named(kind) {
                 None if kind != "none" => continue,
+                Some(Type::Extension(_)) => continue,
                 None | Some(Type::String) => b"STRLEN",
                 Some(Type::List) => b"LLEN",
                 Some(Type::Set) => b"SCARD",

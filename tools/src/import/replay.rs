@@ -16,7 +16,7 @@ use holdfast_protocol::resp::{Limits, RequestParser};
 use holdfast_storage::number::parse_i64;
 use holdfast_storage::platform::clock::wall_clock_ms;
 use holdfast_storage::rdb::file::{FileReader, Item, Key, TOKENS_FACT, libraries_of_dump};
-use holdfast_storage::types::{Value, ValueRef};
+use holdfast_storage::types::{Value, ValueRef, extension_types};
 use parking_lot::Mutex;
 
 use super::batches::Batches;
@@ -194,7 +194,7 @@ impl Replay {
         };
         ensure!(
             refused.is_empty(),
-            "holdfast cannot hold these keys, because it does not support their types: {}",
+            "holdfast cannot import these keys, because it cannot read their types: {}",
             refused.iter().map(named).collect::<Vec<_>>().join(", ")
         );
         Ok(selected)
@@ -324,6 +324,13 @@ impl Replay {
             // switch.
             _ if is_of_search && self.tally.reads_indexes => return Ok(()),
             _ if is_of_search => return self.leave_out(args),
+            // The source's values of such a type are not imported. A command that changes one of them would
+            // create a value that lacks the older contents.
+            Ok((_, spec))
+                if extension_types::ALL.iter().any(|it| it.info.folder == spec.documentation.group) =>
+            {
+                return self.leave_out(args);
+            }
             Ok(found) => found,
             Err(_) => return self.leave_out(args),
         };

@@ -28,7 +28,7 @@ use holdfast_storage::repair::salvage::{RecordsAfterGap, Salvage};
 use holdfast_storage::slots::writers::ChangeReader;
 use holdfast_storage::slots::{Slot, in_flight};
 use holdfast_storage::standby::source::KEYS_FILE;
-use holdfast_storage::types::{ValueRef, value_format};
+use holdfast_storage::types::{ValueRef, extension_types, value_format};
 
 use super::into_cluster::print_locks;
 use super::queues::Queues;
@@ -59,6 +59,12 @@ impl Known {
             }
             SetString { .. } | Restore { .. } | Delete { .. } => Self::Whole,
             JsonPut { place, .. } if **place == *holdfast_json::Place::ROOT.as_str().as_bytes() => {
+                Self::Whole
+            }
+            Extension { type_number, operation, .. }
+                if extension_types::inspect(*type_number, operation)
+                    .is_some_and(|info| info.creates_value) =>
+            {
                 Self::Whole
             }
             HashSet { .. }

@@ -55,8 +55,8 @@ pub(super) fn touches(mutation: &Mutation<'_>, slot: SlotId, key: &[u8]) -> bool
         Mutation::FlushSlot | Mutation::SwapDatabases { .. } => slot == SlotId::from_key(key),
         Mutation::Move { key: moved, .. } => **moved == *key,
         Mutation::Database { .. } => false,
-        mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream, Json) => {
-            mutation.key() == Some(key)
-        }
+        mutations_of!(
+            Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream, Json, Extension
+        ) => mutation.key() == Some(key),
     }
 }

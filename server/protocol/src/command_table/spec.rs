@@ -39,8 +39,10 @@ named! {
     }
 }
 
-named! {
-    /// ACL categories.
+include!(concat!(env!("OUT_DIR"), "/categories.rs"));
+
+with_extension_types! {
+    /// ACL categories. Each folder in `types/` adds one with its name.
     Category {
         Keyspace "@keyspace", Read "@read", Write "@write", Set "@set", SortedSet "@sortedset", List "@list",
         Hash "@hash", String "@string", Bitmap "@bitmap", Hyperloglog "@hyperloglog", Geo "@geo", Stream "@stream",

@@ -341,6 +341,7 @@ impl Recorder {
                 Some(CommandId::JsonForget) => ('d', "json.del"),
                 _ => ('d', name),
             },
+            mutations_of!(Extension) => ('d', name),
             Mutation::StreamAdd { .. } => ('t', "xadd"),
             // With the option ACKED, trimming is logged as a deletion of single entries, because it leaves
             // some entries between those that it removes.

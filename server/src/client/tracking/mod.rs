@@ -374,7 +374,9 @@ impl ChangeObserver for Tracking {
             }
             Mutation::Copy { to, .. } | Mutation::Move { key: to, .. } => self.changed_key(to, actor),
             Mutation::Database { .. } => {}
-            mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream, Json) => {
+            mutations_of!(
+                Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream, Json, Extension
+            ) => {
                 if let Some(key) = mutation.key() {
                     self.changed_key(key, actor);
                 }

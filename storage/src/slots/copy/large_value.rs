@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::extension::ExtensionWalk;
 use super::list::ListWalk;
 use super::members::{MembersWalk, Saved};
 use super::stream::StreamWalk;
@@ -47,6 +48,7 @@ enum Walk {
         clone: Json,
         has_changed: bool,
     },
+    Extension(ExtensionWalk),
 }
 
 impl LargeValueCopy {
@@ -62,6 +64,7 @@ impl LargeValueCopy {
             ValueRef::List(list) => Walk::List(ListWalk::of(list)),
             ValueRef::Stream(stream) => Walk::Stream(StreamWalk::of(stream)),
             ValueRef::Json(json) => Walk::Json { clone: json.clone(), has_changed: false },
+            ValueRef::Extension(value) => Walk::Extension(ExtensionWalk::of(value)),
         };
         Self {
             key: entry.key().into(),
@@ -81,6 +84,7 @@ impl LargeValueCopy {
             Walk::List(walk) => walk.kept_bytes(),
             Walk::Stream(walk) => walk.kept_bytes(),
             Walk::Json { clone, has_changed } => usize::from(*has_changed) * clone.memory_bytes(),
+            Walk::Extension(walk) => walk.kept_bytes(),
         };
         let ValueLocation::Taken(Some(value)) = &self.location else { return of_walk };
         of_walk + value.memory_bytes()
@@ -125,6 +129,7 @@ impl LargeValueCopy {
                 part.json(clone);
                 true
             }
+            Walk::Extension(walk) => walk.step(budget, part),
         }
     }
 
@@ -146,6 +151,10 @@ impl LargeValueCopy {
                 walk.save_before(stream, mutation);
             }
             Walk::Json { has_changed, .. } => *has_changed = true,
+            Walk::Extension(walk) => {
+                let ValueRef::Extension(original) = value else { return };
+                walk.count_change(original, mutation);
+            }
         }
     }
 }

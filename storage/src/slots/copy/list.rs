@@ -69,7 +69,7 @@ impl ListWalk {
             // These mutations change only a node at an end.
             Mutation::ListPush { .. } | Mutation::RestoreMore { .. } => return,
             mutations_of!(
-                Replacing, Expiry, TwoKeys, Databases, String, Hash, Set, SortedSet, Stream, Json
+                Replacing, Expiry, TwoKeys, Databases, String, Hash, Set, SortedSet, Stream, Json, Extension
             ) => {
                 return;
             }

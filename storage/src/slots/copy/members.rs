@@ -58,7 +58,11 @@ fn contains(value: ValueRef<'_>, member: &[u8]) -> bool {
         ValueRef::Hash(hash) => hash.contains(member),
         ValueRef::Set(set) => set.contains(member),
         ValueRef::SortedSet(set) => set.score(member).is_some(),
-        ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_) | ValueRef::Json(_) => false,
+        ValueRef::String(_)
+        | ValueRef::List(_)
+        | ValueRef::Stream(_)
+        | ValueRef::Json(_)
+        | ValueRef::Extension(_) => false,
     }
 }
 
@@ -143,7 +147,11 @@ impl Cursor {
                     }
                     0
                 }
-                ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_) | ValueRef::Json(_) => 0,
+                ValueRef::String(_)
+                | ValueRef::List(_)
+                | ValueRef::Stream(_)
+                | ValueRef::Json(_)
+                | ValueRef::Extension(_) => 0,
             };
             self.is_done = self.position == 0;
         }
@@ -264,7 +272,7 @@ impl MembersWalk {
             // The mutation adds to a large value that is being restored in several parts, and the copy began
             // between two of these parts.
             Mutation::RestoreMore { value: more, .. } => value_format::each_name(more, save),
-            mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, List, Stream, Json) => {}
+            mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, List, Stream, Json, Extension) => {}
         }
     }
 

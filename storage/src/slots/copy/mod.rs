@@ -33,6 +33,8 @@ mod members;
 mod list;
 /// Copies a stream.
 mod stream;
+/// Copies a value of an extension type.
+mod extension;
 /// Copies a large value in parts.
 mod large_value;
 /// Copies the keys of one database.
@@ -161,9 +163,9 @@ impl SlotCopies {
     /// gets a duplicate.
     pub(crate) fn release(&mut self, database: DatabaseId, keys: &mut Keyspace, key: &[u8]) {
         let Some((entry, bytes)) = keys.entry_and_size(key) else { return };
-        // Duplicating a list or a JSON document is cheap, because the duplicate shares the original's memory.
-        // So no copy is aborted for these types.
-        if !matches!(entry.value(), ValueRef::List(_) | ValueRef::Json(_)) {
+        // Duplicating a list, a JSON document or a value of an extension type is cheap, because the duplicate
+        // shares the original's memory. So no copy is aborted for these types.
+        if !matches!(entry.value(), ValueRef::List(_) | ValueRef::Json(_) | ValueRef::Extension(_)) {
             self.give_way(database, keys, key, bytes);
         }
         let copies = &mut self.of_database(database);
@@ -303,7 +305,7 @@ fn save_before(
         Mutation::Database { .. } | Mutation::SwapDatabases { .. } | Mutation::Move { .. } => {
             return Ok(false);
         }
-        mutations_of!(Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream, Json) => {
+        mutations_of!(Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream, Json, Extension) => {
             let Some(key) = mutation.key() else { return Ok(false) };
             for copy in copies {
                 if copy.save(keys, key) {

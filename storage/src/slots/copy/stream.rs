@@ -131,7 +131,7 @@ impl StreamWalk {
             | Mutation::IdempotencyAdd { .. }
             | Mutation::IdempotencyExpired { .. } => {}
             mutations_of!(
-                Replacing, Expiry, TwoKeys, Databases, String, Hash, List, Set, SortedSet, Json
+                Replacing, Expiry, TwoKeys, Databases, String, Hash, List, Set, SortedSet, Json, Extension
             ) => {}
         }
     }

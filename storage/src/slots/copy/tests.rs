@@ -4,9 +4,10 @@ use super::keys::LARGE_BYTES;
 use super::*;
 use crate::apply::apply;
 use crate::mutation::{Bin, DeleteReason, Expiry, ListEnd, SmallList};
+use crate::types::extension_types::journal;
 use crate::types::stream::{Stream, StreamId};
 
-const LARGE: [&str; 6] = ["hash", "set", "zset", "list", "text", "stream"];
+const LARGE: [&str; 7] = ["hash", "set", "zset", "list", "text", "stream", "journal"];
 const FIRST: DatabaseId = DatabaseId::ZERO;
 
 fn bytes(text: impl Into<String>) -> std::borrow::Cow<'static, [u8]> {
@@ -45,6 +46,7 @@ pub(crate) fn filled() -> Keyspace {
         let (key, group) = (bytes("stream"), bytes(group));
         put(Mutation::GroupSet { key, group, last_id: StreamId::MIN, entries_read: Some(0) });
     }
+    (0..200).for_each(|number| put(journal::mutation(bytes("journal"), format!("+{number:0500}"))));
     let text = bytes("0123456789".repeat(20_000));
     put(Mutation::SpliceString { key: bytes("text"), offset: 0, bytes: text });
     for number in 0..600 {
@@ -176,6 +178,9 @@ pub(crate) fn any_mutation(keys: &Keyspace, rng: &mut fastrand::Rng, is_mild: bo
                 Some(ValueRef::Json(json)) => {
                     let start = rng.u64(..=json.root().count() as u64);
                     Mutation::JsonSplice { key, place: bytes("[]"), start, removed: 0, values: bytes("[1]") }
+                }
+                Some(ValueRef::Extension(_)) => {
+                    journal::mutation(key, if rng.bool() { "+line" } else { "-" })
                 }
                 Some(ValueRef::List(list)) => any_of_list(key, list.len() as u64, rng),
                 Some(ValueRef::Stream(stream)) => any_of_stream(key, stream, rng),
@@ -317,6 +322,15 @@ fn change(copies: &mut SlotCopies, keys: &mut Keyspace, mutation: &Mutation<'_>)
 
 fn deletion(key: impl Into<String>) -> Mutation<'static> {
     Mutation::Delete { key: bytes(key), reason: DeleteReason::Command }
+}
+
+#[test]
+fn a_copy_of_an_extension_type_counts_only_the_memory_that_changes_have_separated_from_it() {
+    let (mut keys, mut copies) = (filled(), SlotCopies::default());
+    let _copy = Copying::begin(&mut copies, &keys);
+    (0..40).for_each(|_| change(&mut copies, &mut keys, &journal::mutation(bytes("journal"), "-")));
+    let kept = copies.running[0].copy.kept_bytes();
+    assert!((40 * 500..2 * 40 * 500).contains(&kept), "{kept}");
 }
 
 #[test]

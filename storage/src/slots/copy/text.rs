@@ -45,7 +45,7 @@ impl TextWalk {
             // This mutation appends after the end of the copy.
             Mutation::RestoreMore { .. } => {}
             mutations_of!(
-                Replacing, Expiry, TwoKeys, Databases, Hash, List, Set, SortedSet, Stream, Json
+                Replacing, Expiry, TwoKeys, Databases, Hash, List, Set, SortedSet, Stream, Json, Extension
             ) => {}
         }
     }

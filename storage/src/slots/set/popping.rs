@@ -359,7 +359,7 @@ impl LockedSlots<'_> {
             }
             Mutation::SortedSetRemove { .. }
             | Mutation::SortedSetRemoveRange { .. }
-            | mutations_of!(MoreItems, Databases, String, Hash, Set, Stream, Json) => {}
+            | mutations_of!(MoreItems, Databases, String, Hash, Set, Stream, Json, Extension) => {}
         }
         Ok(())
     }

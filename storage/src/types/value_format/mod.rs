@@ -12,10 +12,11 @@
 //! stream = 5: count u64 | item…                  as bytes; see `stream/items.rs`
 //! hash   = 6: count u64 | (field, expiry u64, value)…   when fields expire; expiry in ms since 1970, or 0: it does not expire
 //! JSON   = 7: count u64, always 1 | the compact text
+//! other  = the number of an extension type, from 64 on: count u64 | item…   as bytes; the type defines its items
 //! ```
 //!
 //! Streams and hashes with fields that expire came with version 2, and JSON with version 3. All other types
-//! are still written as version 1.
+//! are still written as version 1, except for extension types, whose version is their format level plus one.
 //!
 //! A collection is never empty, except a stream, which keeps its counters when it has no entries.
 //! No field or member occurs twice, and no score is NaN.
@@ -29,6 +30,7 @@ use holdfast_ids::{FormatLevel, NEEDS_NEWER};
 use super::entry::STRING_MAX;
 use smallvec::SmallVec;
 
+use super::extension_types::{self, TypeInfo};
 use super::limits::HASH_MAX_LISTPACK_ENTRIES;
 use super::list::ListEnd;
 use super::sorted_set::Added;
@@ -45,14 +47,22 @@ macro_rules! kinds {
         /// The type of a value, as its second byte names it.
         #[derive(Clone, Copy, PartialEq, Eq)]
         enum Kind {
-            $($name = $number,)*
+            $($name,)*
+            Extension(&'static TypeInfo),
         }
 
         impl Kind {
             fn from_byte(byte: u8) -> Option<Self> {
                 match byte {
                     $($number => Some(Self::$name),)*
-                    _ => None,
+                    _ => Some(Self::Extension(extension_types::with_number(byte.into())?.info)),
+                }
+            }
+
+            fn to_byte(self) -> u8 {
+                match self {
+                    $(Self::$name => $number,)*
+                    Self::Extension(info) => info.number,
                 }
             }
         }
@@ -104,19 +114,28 @@ fn version_of(kind: Kind) -> u8 {
         Kind::String | Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet => 1,
         Kind::Stream | Kind::ExpiringHash => 2,
         Kind::Json => 3,
+        Kind::Extension(info) => info.format_level.0 as u8 + 1,
     }
 }
 
 /// The newest version of the value format that may be written at this format level. Slot snapshots record
 /// this version, and an older holdfast refuses a snapshot with a version that it does not know.
 pub fn version_at(level: FormatLevel) -> u8 {
-    version_of(if level < FormatLevel::DOCUMENTS { Kind::Stream } else { Kind::Json })
+    let built_in = if level < FormatLevel::DOCUMENTS { Kind::Stream } else { Kind::Json };
+    let extensions =
+        extension_types::ALL.iter().filter(|registration| registration.info.format_level <= level);
+    extensions
+        .map(|registration| version_of(Kind::Extension(registration.info)))
+        .fold(version_of(built_in), u8::max)
 }
 
 /// The lowest format level that supports the value that these bytes encode.
 #[inline]
 pub fn format_level(value: &[u8]) -> FormatLevel {
-    if let [(3..), ..] = value { FormatLevel::DOCUMENTS } else { FormatLevel::FIRST }
+    // From version 3 on, each format level has its own version. An unknown version is reported when the
+    // value is decoded.
+    let [version @ (3..), ..] = *value else { return FormatLevel::FIRST };
+    FormatLevel(u16::from(version.min(VALUE_FORMAT_VERSION)) - 1)
 }
 
 /// As [`format_level`], for a value in memory.
@@ -134,7 +153,7 @@ pub fn is_newer(value: &[u8]) -> bool {
 }
 
 fn header_of(kind: Kind) -> [u8; HEADER_SIZE] {
-    [version_of(kind), kind as u8]
+    [version_of(kind), kind.to_byte()]
 }
 
 fn kind_of(value: ValueRef<'_>) -> Kind {
@@ -147,6 +166,7 @@ fn kind_of(value: ValueRef<'_>) -> Kind {
         ValueRef::SortedSet(_) => Kind::SortedSet,
         ValueRef::Stream(_) => Kind::Stream,
         ValueRef::Json(_) => Kind::Json,
+        ValueRef::Extension(value) => Kind::Extension(value.info()),
     }
 }
 
@@ -214,6 +234,10 @@ impl Writer<'_> {
                 self.begin(Kind::Json, 1);
                 self.json(json);
             }
+            ValueRef::Extension(value) => {
+                self.begin(kind, value.item_count());
+                value.items().for_each(|item| self.item(&item));
+            }
         }
     }
 }
@@ -255,6 +279,7 @@ pub fn encode_in_parts(value: ValueRef<'_>, part_bytes: usize, each: &mut dyn Fn
                 .for_each(|entry| add(&|part| part.stream_entry(&entry)));
         }
         ValueRef::Json(json) => add(&|part| part.json(json)),
+        ValueRef::Extension(value) => value.items().for_each(|item| add(&|part| part.item(&[&item]))),
     }
     part.take().inspect(|bytes| each(bytes));
 }
@@ -279,6 +304,7 @@ pub fn copy(value: ValueRef<'_>) -> Value {
         }
         ValueRef::Stream(stream) => Value::Stream(Box::new(stream.copy())),
         ValueRef::Json(json) => Value::Json(json.clone()),
+        ValueRef::Extension(value) => Value::Extension(value.clone()),
     }
 }
 
@@ -393,7 +419,12 @@ pub fn append_part(value: Value, part: &[u8]) -> Result<Value, ValueFault> {
         Value::Int(number) => return append_text(itoa::Buffer::new().format(number).as_bytes().to_vec()),
         Value::Bytes(text) => return append_text(text),
         Value::Json(_) => return Err(ValueFault::Contents(HEADER_SIZE)),
-        Value::Hash(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => {}
+        Value::Hash(_)
+        | Value::List(_)
+        | Value::Set(_)
+        | Value::SortedSet(_)
+        | Value::Stream(_)
+        | Value::Extension(_) => {}
     }
     read_items(Begun { kind, value, left }, Reader { bytes: &part[reader.at..], at: 0 })
 }
@@ -432,7 +463,7 @@ pub(crate) fn each_item(value: &[u8], mut each: impl FnMut(&[u8], bool)) {
     match value.get(1).copied().and_then(Kind::from_byte) {
         None => {}
         Some(Kind::String) => value[HEADER_SIZE..].chunks(4096).for_each(|block| each(block, true)),
-        Some(Kind::List | Kind::Json) => {
+        Some(Kind::List | Kind::Json | Kind::Extension(_)) => {
             std::iter::from_fn(|| reader.item()).for_each(|element| each(element, true))
         }
         Some(Kind::Stream) => {
@@ -447,6 +478,16 @@ pub(crate) fn each_item(value: &[u8], mut each: impl FnMut(&[u8], bool)) {
     }
 }
 
+/// The type and the items of an encoded value of an extension type, or of any part of such a value. Returns
+/// `None` for other types, and if the bytes are truncated.
+pub fn extension_items(value: &[u8]) -> Option<(&'static TypeInfo, Vec<&[u8]>)> {
+    let mut reader = Reader { bytes: value, at: 0 };
+    let [version, kind] = reader.array()?;
+    let Kind::Extension(info) = known_kind(version, kind)? else { return None };
+    let count = u64::from_le_bytes(reader.array()?);
+    Some((info, (0..count).map(|_| reader.item()).collect::<Option<_>>()?))
+}
+
 fn next_name<'a>(kind: Kind, reader: &mut Reader<'a>) -> Option<&'a [u8]> {
     match kind {
         Kind::Hash => reader.item().filter(|_| reader.item().is_some()),
@@ -455,7 +496,7 @@ fn next_name<'a>(kind: Kind, reader: &mut Reader<'a>) -> Option<&'a [u8]> {
         }
         Kind::Set => reader.item(),
         Kind::SortedSet => reader.take(SCORE_SIZE).and_then(|_| reader.item()),
-        Kind::String | Kind::List | Kind::Stream | Kind::Json => None,
+        Kind::String | Kind::List | Kind::Stream | Kind::Json | Kind::Extension(_) => None,
     }
 }
 
@@ -479,6 +520,7 @@ pub fn encoded_len(value: ValueRef<'_>) -> u64 {
             bytes
         }
         ValueRef::Json(json) => LENGTH_SIZE + json.text_bytes(),
+        ValueRef::Extension(value) => value.items().map(|item| LENGTH_SIZE + item.len()).sum(),
     };
     (HEADER_SIZE + COUNT_SIZE + items) as u64
 }
@@ -542,7 +584,8 @@ fn read_items(
         | Value::List(_)
         | Value::Set(_)
         | Value::Stream(_)
-        | Value::Json(_) => {}
+        | Value::Json(_)
+        | Value::Extension(_) => {}
     }
     for _ in 0..left {
         let start = reader.at;
@@ -568,6 +611,10 @@ fn begin(reader: &mut Reader<'_>) -> Result<Option<Begun>, ValueFault> {
         Kind::SortedSet => Value::SortedSet(SortedSet::default()),
         Kind::Stream => Value::Stream(Box::default()),
         Kind::Json => Value::Json(Json::default()),
+        Kind::Extension(info) => {
+            let registration = extension_types::with_number(info.number.into());
+            Value::Extension((registration.expect("the kind came from this list").empty)())
+        }
     };
     match reader.array().map(u64::from_le_bytes) {
         Some(count) if count == 0 || count > 1 && kind == Kind::Json => {
@@ -598,6 +645,7 @@ fn item(kind: Kind, value: &mut Value, reader: &mut Reader<'_>) -> Option<bool> 
         }
         Value::Stream(stream) => stream.add_item(reader.item()?),
         Value::Json(json) => Json::parse_stored(reader.item()?).map(|read| *json = read).is_ok(),
+        Value::Extension(value) => value.push_item(reader.item()?).is_ok(),
         Value::Int(_) | Value::Bytes(_) => unreachable!("strings have no items"),
     })
 }

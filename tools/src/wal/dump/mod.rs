@@ -14,6 +14,7 @@ use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_server::platform::time::{self, utc};
 use holdfast_storage::log::{MORE_FOLLOWS, RecordKind};
 use holdfast_storage::mutation::{Bin, DeleteReason, Expiry, Fragment, Mutation};
+use holdfast_storage::types::extension_types;
 use holdfast_storage::types::stream::{Counters, StreamId};
 use serde_json::json;
 
@@ -259,6 +260,13 @@ pub(super) fn describe(mutation: &Mutation<'_>, full: bool) -> String {
         Mutation::JsonRemove { key, place } => format!("{} at {}", bin(key), path(place)),
         Mutation::JsonSplice { key, place, start, removed, values } => {
             format!("{} at {} from {start} removes {removed} inserts {}", bin(key), path(place), bin(values))
+        }
+        Mutation::Extension { key, type_number, operation } => {
+            let described = extension_types::with_number(*type_number).and_then(|registration| {
+                Some(format!("{} {}", registration.info.name, (registration.describe)(operation).ok()?))
+            });
+            let unknown = || format!("type {type_number} {}", bin(operation));
+            format!("{} {}", bin(key), described.unwrap_or_else(unknown))
         }
         Mutation::SpliceString { key, offset, bytes } => format!("{} at {offset} {}", bin(key), bin(bytes)),
         Mutation::Delete { key, reason } => match reason {

@@ -15,7 +15,7 @@ const SHOWN_ITEMS: usize = 10;
 
 /// A piece of a value.
 enum Item<'v> {
-    /// A string, a JSON document, an element of a list, or a member of a set.
+    /// A string, a JSON document, an element of a list, a member of a set, or an item of an extension type.
     Bytes(&'v [u8]),
     Field {
         name: &'v [u8],
@@ -30,6 +30,10 @@ enum Item<'v> {
 fn for_each_item(encoded: &[u8], each: &mut dyn FnMut(Item<'_>)) -> Result<Type, ValueFault> {
     if let Some(items) = encoded.strip_prefix(&STREAM_HEADER) {
         return for_each_stream_entry(items, each).map(|()| Type::Stream).ok_or(ValueFault::Length(0));
+    }
+    if let Some((info, items)) = value_format::extension_items(encoded) {
+        items.into_iter().for_each(|item| each(Item::Bytes(item)));
+        return Ok(Type::Extension(info));
     }
     Ok(match value_format::decode(encoded)?.as_ref() {
         ValueRef::String(text) => {
@@ -55,7 +59,9 @@ fn for_each_item(encoded: &[u8], each: &mut dyn FnMut(Item<'_>)) -> Result<Type,
             Type::SortedSet
         }
         // Only a later version of the format can lead here.
-        ValueRef::Stream(_) => return Err(ValueFault::Unknown { version: encoded[0], kind: encoded[1] }),
+        ValueRef::Stream(_) | ValueRef::Extension(_) => {
+            return Err(ValueFault::Unknown { version: encoded[0], kind: encoded[1] });
+        }
         ValueRef::Json(document) => {
             let mut text = String::new();
             document.write(&mut |piece| text.push_str(piece));
@@ -120,6 +126,7 @@ pub(super) fn text(encoded: &[u8], full: bool, quote: &dyn Fn(&[u8]) -> String) 
         Err(fault) => return format!("({} bytes that cannot be read: {fault})", encoded.len()),
         Ok(Type::String) => "string".to_owned(),
         Ok(Type::Json) => "JSON".to_owned(),
+        Ok(Type::Extension(info)) => format!("{}, {}:", info.name, counted(count, "item")),
         Ok(Type::Hash) => format!("hash, {}:", counted(count, "field")),
         Ok(Type::List) => format!("list, {}:", counted(count, "element")),
         Ok(Type::Set) => format!("set, {}:", counted(count, "member")),
