@@ -1,6 +1,9 @@
 //! The commands of the extension types, and the two functions with which their handlers reach the data. Each
 //! type's handlers are in the type's own folder in `types/`.
 
+#[path = "../../../types/bloom/commands/mod.rs"]
+pub mod bloom;
+
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::mutation::Mutation;
 use holdfast_storage::slots::LockedSlots;

@@ -12,7 +12,7 @@ use holdfast_test_support::needs::cannot_run;
 use super::{SUITE, wait_for_search};
 
 pub(super) const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/documents");
-const PYTHON_PACKAGES: &str = "redis==8.2.1 redisvl==0.30.0 redis-om==1.2.0 fakeredis[json]==2.42.1 langgraph==1.3.6 \
+const PYTHON_PACKAGES: &str = "redis==8.2.1 redisvl==0.30.0 redis-om==1.2.0 fakeredis[json,bf]==2.42.1 langgraph==1.3.6 \
     langgraph-checkpoint-redis==0.5.2 langgraph-checkpoint-conformance==0.0.2 pytest==9.2.0 pytest-asyncio==1.5.0 \
     pytest-mock==3.17.0 pytest-timeout==2.4.0 email-validator==2.4.0 pybreaker==1.4.1 valkey==6.2.0";
 const NODE_PACKAGES: &str = "redis@4.7.1 vitest@4.1.12 @langchain/core@1.5.1 @langchain/langgraph-checkpoint@1.2.3 \
@@ -21,8 +21,14 @@ const NODE_PACKAGES: &str = "redis@4.7.1 vitest@4.1.12 @langchain/core@1.5.1 @la
 /// The arguments of `suites.py`, and how many tests must pass.
 type Suite = (&'static str, u32);
 
-const SHORT: [Suite; 2] = [("redis tests/test_json.py --protocol=3", 50), ("- checkpointer.py", 60)];
-const LONG: [Suite; 3] = [
+const SHORT: [Suite; 3] = [
+    ("redis tests/test_json.py --protocol=3", 50),
+    // Two more of these tests also need cuckoo filters.
+    ("redis tests/test_bloom.py -k test_bf_", 5),
+    ("- checkpointer.py", 60),
+];
+const LONG: [Suite; 4] = [
+    ("fakeredis test/test_stack/test_bloomfilter.py -m real -k not·_cf", 31),
     ("fakeredis test/test_stack -m real -k json", 202),
     ("redis-om tests_sync --ignore=tests_sync/test_cli_migrate.py", 280),
     (
@@ -70,7 +76,7 @@ fn run_python_suites(name: &str, suites: &[Suite]) {
 }
 
 #[test]
-fn the_suites_of_json_and_of_checkpointers_pass() {
+fn the_suites_of_json_of_bloom_filters_and_of_checkpointers_pass() {
     run_python_suites("short-suites", &SHORT);
 }
 

@@ -8,6 +8,7 @@ pub use holdfast_extension::{Extension, ExtensionType, Module, OperationInfo, Re
 
 /// All extension types.
 pub static ALL: &[Registration] = &[
+    Registration::of::<holdfast_bloom::Filter>(),
     #[cfg(test)]
     Registration::of::<journal::Journal>(),
 ];
