@@ -139,7 +139,7 @@ impl Cluster {
     fn is_healthy(&self, now_ms: u64, node: NodeId) -> bool {
         let can_write = |at: Option<LogReport>| at.is_none_or(|at| at.can_write);
         if node == self.me {
-            return can_write(self.positions);
+            return can_write(self.my_positions(now_ms));
         }
         self.table.get(node).is_some_and(|peer| {
             peer.health() == Health::Fine
