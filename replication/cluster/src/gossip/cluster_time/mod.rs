@@ -180,7 +180,9 @@ impl ClusterTime {
                 .filter(|voter| of_voter(voter).is_some_and(|it| it.machine_ms.is_some()));
             let are_both_known = BTreeSet::from_iter(known.filter_map(zone_of)).len() == 2;
             let agreed_ms = (are_both_known && all_agree).then_some(own.offset_ms());
-            offset_ms = agreed_ms.or(self.offset_ms).or_else(reported_ms).or(median_ms).or(confirmed_ms);
+            // Voters of one machine must not confirm each other's clock: the result would be kept for good.
+            offset_ms =
+                agreed_ms.or(self.offset_ms).or_else(reported_ms).or(median_ms.filter(|_| are_both_known));
             self.median_ms = offset_ms;
         } else {
             offset_ms = median_ms.or_else(reported_ms).or(confirmed_ms).or(self.offset_ms);

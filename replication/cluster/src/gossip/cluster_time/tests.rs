@@ -140,6 +140,15 @@ fn the_voters_of_one_machine_do_not_outvote_the_only_other_machine() {
 }
 
 #[test]
+fn the_voters_of_one_machine_adopt_the_time_of_the_only_other_machine_when_it_answers_late() {
+    let mut node = Node::started(&["a", "a", "b"], DAY_MS);
+    node.hear(2, DAY_MS);
+    node.pass(1500, DAY_MS);
+    node.receive(3, node.reading(0), Some(node.reading(0)), 0);
+    assert_eq!(node.error_ms(), Some(0));
+}
+
+#[test]
 fn a_node_that_starts_with_a_wrong_clock_waits_for_a_third_clock_but_not_for_ever() {
     let in_doubt = || {
         let mut node = one_of_three(DAY_MS);
