@@ -75,6 +75,16 @@ fn timed_a_master_keeps_its_only_replica_if_only_its_old_connections_stall() {
 }
 
 #[test]
+#[ignore = "it takes a minute: .ci/stress real-sick-machines-1"]
+fn timed_a_master_and_metadata_leader_that_accepts_no_connections_hands_over() {
+    destroy_sick_master(
+        Sickness::AcceptsNoConnections,
+        Layout::WithWitness,
+        Destruction::WhenMasterIsReplaced,
+    );
+}
+
+#[test]
 #[ignore = "it takes 20 s: .ci/stress real-sick-machines-1"]
 fn timed_a_master_drops_its_only_replica_if_that_replica_cannot_open_connections() {
     let combination = Combination {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use holdfast_harness::network::MACHINES;
 use rustix::process::Signal;
 
@@ -16,6 +16,7 @@ use super::writers::Writer;
 
 const MEASURED_FROM: Duration = Duration::from_secs(30);
 const DESTROYED_AFTER: Duration = Duration::from_secs(45);
+const REPLACED_WITHIN: Duration = Duration::from_secs(90);
 /// Light writes before the fault. Meanwhile the nodes learn their usual round trips, and each other's clocks.
 const HEALTHY_WRITES: usize = 150;
 const LIGHT_INTERVAL: Duration = Duration::from_millis(20);
@@ -28,6 +29,8 @@ pub enum Destruction {
     AfterMeasuring,
     /// As soon as every shard has acknowledged some writes in spite of the sickness.
     WhenWritesAreServed,
+    /// As soon as another machine has the master. The run fails if that does not happen.
+    WhenMasterIsReplaced,
 }
 
 pub struct Measured {
@@ -67,7 +70,7 @@ pub fn run<S: Store>(
     }
 
     let (origin, wall_clock) = (Instant::now(), SystemTime::UNIX_EPOCH.elapsed()?);
-    let measured = sicken_and_destroy(&patient, combination.sickness, destruction, &writers);
+    let measured = sicken_and_destroy(&store, &patient, combination.sickness, destruction, &writers);
     let timelines = String::from_iter(writers.iter().map(|writer| writer.timeline(origin)));
     let head = format!("machine {machine} became sick at the Unix time {:.2}", wall_clock.as_secs_f64());
     std::fs::write(machines.log("writers"), format!("{head}\n{timelines}"))?;
@@ -84,7 +87,16 @@ fn start_writers(store: &impl Store, load: Load, sick_machine: usize) -> Vec<Wri
     light.chain(bulk.into_iter().map(|set| Writer::start(set, Load::Bulk, bulk_interval))).collect()
 }
 
+fn wait_until_replaced(store: &impl Store, machine: usize, began: Instant) -> Result<()> {
+    while !store.leading_machine().is_ok_and(|leading| leading != machine) {
+        ensure!(began.elapsed() < REPLACED_WITHIN, "the sick machine still has the master");
+        std::thread::sleep(BULK_INTERVAL);
+    }
+    Ok(())
+}
+
 fn sicken_and_destroy(
+    store: &impl Store,
     patient: &Patient<'_>,
     sickness: Sickness,
     destruction: Destruction,
@@ -98,6 +110,7 @@ fn sicken_and_destroy(
         let sick = has_begun.recv().context("the fault has not begun").and_then(|began| {
             match destruction {
                 Destruction::AfterMeasuring => std::thread::sleep(DESTROYED_AFTER),
+                Destruction::WhenMasterIsReplaced => wait_until_replaced(store, patient.machine, began)?,
                 Destruction::WhenWritesAreServed => light_writers()
                     .try_for_each(|writer| writer.wait_for_writes(20, began).map(drop))
                     .context("while the machine is sick")?,

@@ -27,6 +27,9 @@ pub enum Sickness {
     /// The machine cannot open connections, and large packets to it are lost, which ends its log stream. Its
     /// pings pass. This sickness has a test of its own, and is not in [`Self::ALL`].
     CannotConnect,
+    /// The other machines cannot open connections to this one. This sickness has a test of its own, and is
+    /// not in [`Self::ALL`].
+    AcceptsNoConnections,
     /// The machine's own connections to the first other machine carry nothing, and its large outgoing packets
     /// are lost. This sickness has a test of its own, and is not in [`Self::ALL`].
     CannotDialOrSendLarge,
@@ -100,6 +103,7 @@ impl Sickness {
                 patient.lose_outgoing(Packets::Opening)?;
                 network.lose(&patient.others(), machine, Packets::LargerThan(1400))?;
             }
+            Self::AcceptsNoConnections => network.lose(&patient.others(), machine, Packets::Opening)?,
             Self::CannotDialOrSendLarge => {
                 network.lose(&[machine], patient.others()[0], Packets::FromDialer)?;
                 patient.lose_outgoing(Packets::LargerThan(1400))?;
