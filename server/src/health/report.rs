@@ -66,6 +66,8 @@ pub struct Node {
     /// The node is a replica that is not promoted automatically, because of `cluster-replica-no-failover`
     /// or because its new connections fail.
     pub is_never_promoted: bool,
+    /// The node reports that its new connections fail, so it could not stand in for another node.
+    pub lacks_new_connections: bool,
     /// The node is running, serves, and is in sync.
     pub is_well: bool,
     /// The reason why `cluster-auto-join` is stuck: either why no empty node replaces this node, or why this

@@ -174,7 +174,8 @@ pub(super) fn survey(addresses: &[String], login: &Login) -> Result<Option<Surve
 /// if the node answers.
 fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
     let unnamed = || cluster.nodes.iter().filter(|node| named.iter().all(|(_, id)| *id != Some(&node.id)));
-    let is_well = |id: Option<&str>| cluster.nodes.iter().any(|node| Some(&*node.id) == id && node.is_well);
+    let healthy = || cluster.nodes.iter().filter(|node| node.is_well && !node.lacks_new_connections);
+    let is_well = |id: Option<&str>| healthy().any(|node| Some(&*node.id) == id);
     if let Some(node) = unnamed().find(|node| node.stats.is_some()) {
         let address = &node.address;
         let drain = if node.slots.is_empty() || node.is_of_replica_set {
@@ -261,6 +262,19 @@ mod tests {
         let node = Node { id: "a".into(), is_well: true, stats: Some(stats), ..Node::default() };
         let cluster = ClusterState { nodes: vec![node], ..ClusterState::default() };
         assert!(judge(&cluster, &[("a", Some("a"))]).unwrap_err().to_string().contains("search indexes"));
+    }
+
+    #[test]
+    fn no_healthy_node_is_restarted_before_one_whose_new_connections_fail() {
+        let node = |id: &str| Node {
+            id: id.into(),
+            is_well: true,
+            lacks_new_connections: id == "b",
+            ..Node::default()
+        };
+        let cluster = ClusterState { nodes: ["a", "b"].map(node).into(), ..ClusterState::default() };
+        let refusal = judge(&cluster, &[("a", Some("a")), ("b", Some("b"))]).unwrap_err().to_string();
+        assert!(refusal.starts_with("a would be restarted while b is not healthy"), "{refusal}");
     }
 
     #[test]

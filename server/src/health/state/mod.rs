@@ -276,6 +276,7 @@ fn node(report: &Report<'_>, reports: &Reports<'_>, listed: &Listed, is_of_repli
         is_copy: is_copy(report, reports, &state),
         votes: reports.voters.contains(&line.id.as_str()),
         cannot_vote: info.is_some_and(|info| !info.can_vote),
+        lacks_new_connections: info.is_some_and(|info| info.lacks_new_connections),
         is_never_promoted: line.master.is_some()
             && (line.has("nofailover") || info.is_some_and(|info| info.lacks_new_connections)),
         is_well: state.is_well(),
