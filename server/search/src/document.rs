@@ -2,6 +2,7 @@
 //! data is enough to evaluate a query for the key.
 
 use std::borrow::Cow;
+use std::mem::{replace, take};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -10,6 +11,7 @@ use holdfast_commands::geo::{GeoPosition, position};
 use holdfast_json::{JsonRef, Kind as JsonKind};
 use holdfast_storage::number::parse_f64;
 use holdfast_storage::types::ValueRef;
+use holdfast_storage::types::relocation::{Progress, Relocation};
 use smallvec::SmallVec;
 
 use crate::schema::{Field, Flag, Kind, Schema};
@@ -24,6 +26,39 @@ const LONG_BYTES: usize = 128;
 /// A tag or a word. Most terms are short enough to be stored inline, so comparing them causes no additional
 /// cache miss.
 pub(crate) type Term = SmallVec<u8, 16>;
+
+/// Moves the items to newly allocated memory, unless they are stored inline.
+pub(crate) fn relocate_small_vec<T: Copy, const N: usize>(
+    items: &mut SmallVec<T, N>,
+    relocation: &mut Relocation,
+) {
+    if items.spilled() {
+        relocation.cloned(items, items.capacity() * size_of::<T>());
+    }
+}
+
+/// Moves what the items own with `visit`, and then the items, to newly allocated memory. Items that another
+/// version of the document shares stay where they are. `moved` returns the item for the new memory.
+fn relocate_items<T>(
+    items: &mut Arc<[T]>,
+    relocation: &mut Relocation,
+    visit: impl FnMut(&mut Relocation, &mut T),
+    moved: fn(&mut T) -> T,
+) -> Progress {
+    let Some(own) = Arc::get_mut(items) else { return Ok(()) };
+    relocation.each(own, visit)?;
+    // Even an empty list has a block, for its reference counts.
+    if relocation.admits(size_of_val(own).max(1)) {
+        *items = own.iter_mut().map(moved).collect();
+    }
+    Ok(())
+}
+
+fn relocate_bytes(bytes: &mut Arc<[u8]>, relocation: &mut Relocation) {
+    if Arc::strong_count(bytes) == 1 {
+        relocation.shared_bytes(bytes);
+    }
+}
 
 /// A list that is cheap to clone. A single item, which is the usual case, needs no allocation.
 #[derive(Clone, PartialEq)]
@@ -75,6 +110,25 @@ impl Value {
         Self::Vectors(vectors, sketches.into())
     }
 
+    fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        match self {
+            Self::Missing | Self::Numbers(List::One(_)) | Self::Places(List::One(_)) => {}
+            Self::Numbers(List::Other(numbers)) => relocate_items(numbers, relocation, |_, _| {}, |it| *it)?,
+            Self::Places(List::Other(places)) => relocate_items(places, relocation, |_, _| {}, |it| *it)?,
+            Self::Tags(List::One(tag)) => relocate_small_vec(tag, relocation),
+            Self::Tags(List::Other(tags)) => {
+                relocate_items(tags, relocation, |it, tag| relocate_small_vec(tag, it), take)?;
+            }
+            Self::Text(text) => relocation.unshared(text, Analysed::relocate)?,
+            Self::Vectors(vectors, sketches) => {
+                let moved = |vector: &mut Vector| replace(vector, Vector::Single(Box::default()));
+                relocate_items(vectors, relocation, Vector::relocate, moved)?;
+                relocate_bytes(sketches, relocation);
+            }
+        }
+        Ok(())
+    }
+
     fn memory_bytes(&self) -> usize {
         match self {
             Self::Missing => 0,
@@ -103,6 +157,7 @@ struct LongField {
 }
 
 /// The indexed data of one version of a key. Each change of the key creates a new `Document`.
+#[derive(Default)]
 pub(crate) struct Document {
     pub key: Arc<[u8]>,
     /// The document's number. The index sets it.
@@ -263,6 +318,22 @@ impl Document {
     pub fn sort_key(&self, field: usize, now_ms: u64) -> Option<&[u8]> {
         let (_, key) = self.sort_keys.iter().find(|(own, _)| *own == field)?;
         (*self.value(field, now_ms) != Value::Missing).then_some(key)
+    }
+
+    /// Moves what the document owns to newly allocated memory, except its key, which the index shares.
+    pub fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        relocation.in_turn(
+            self,
+            &[
+                |it, own| it.each_nested(&mut own.values, |it, value| value.relocate(it)),
+                |it, own| it.each(&mut own.sort_keys, |it, (_, key)| relocate_bytes(key, it)),
+            ],
+        )?;
+        relocation.slice(&mut self.values);
+        relocation.slice(&mut self.sort_keys);
+        relocation.slice(&mut self.long_fields);
+        relocation.slice(&mut self.field_ends_ms);
+        Ok(())
     }
 
     pub fn mark_replaced(&self) {

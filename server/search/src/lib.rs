@@ -49,6 +49,8 @@ mod indexes;
 mod publish;
 /// Fills indexes with the keys that already exist.
 mod build;
+/// Moves the indexes to newly allocated memory.
+mod defrag;
 /// Limits the memory in which searches collect their results.
 mod row_memory;
 /// The context of a search command.

@@ -24,7 +24,7 @@ fn schema() -> Schema {
     Schema::parse("index", &Vec::from_iter(SCHEMA.split(' ').map(str::as_bytes))).unwrap()
 }
 
-fn document(schema: &Schema, key: &str, text: &str) -> Document {
+pub(crate) fn document(schema: &Schema, key: &str, text: &str) -> Document {
     let json = Json::of(&Text::parse(text.as_bytes()).unwrap());
     Document::read(schema, key.as_bytes(), ValueRef::Json(&json), None).unwrap().unwrap()
 }

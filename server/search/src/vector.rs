@@ -8,6 +8,7 @@ use holdfast_protocol::command_table::arguments::{OptionReader, is};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::platform::vectors::with_wide_vectors;
 use holdfast_storage::types::prefetch::prefetch_all;
+use holdfast_storage::types::relocation::Relocation;
 
 use crate::options::{SearchOptions, unsupported};
 use crate::sketch::{QuerySketch, ROUNDING, add_sketch};
@@ -206,6 +207,14 @@ impl Space {
 }
 
 impl Vector {
+    /// Moves the components to newly allocated memory.
+    pub fn relocate(relocation: &mut Relocation, vector: &mut Self) {
+        match vector {
+            Self::Single(components) => relocation.slice(components),
+            Self::Double(components) => relocation.slice(components),
+        }
+    }
+
     fn numbers(&self) -> Vec<f64> {
         match self {
             Self::Single(components) => components.iter().map(|component| f64::from(*component)).collect(),

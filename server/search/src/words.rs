@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use holdfast_storage::types::relocation::{Progress, Relocation};
+
 use crate::language::Language;
 
 /// The default stopwords of Redis's search module. They are not indexed, unless an index has its own
@@ -87,6 +89,12 @@ pub(crate) fn words_with_spans(whole: &[u8]) -> impl Iterator<Item = (String, Ra
 pub(crate) struct Analysed(String);
 
 impl Analysed {
+    /// Moves the text to newly allocated memory.
+    pub fn relocate(relocation: &mut Relocation, Self(text): &mut Self) -> Progress {
+        relocation.cloned(text, text.len());
+        Ok(())
+    }
+
     /// Adds the words of a string, and their stems if a language is given. Returns the number of words.
     pub fn add(&mut self, text: &[u8], stopwords: &Stopwords, language: Option<Language>) -> usize {
         /// Words shorter than this are not stemmed, as in Redis's search module.

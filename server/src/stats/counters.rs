@@ -250,6 +250,10 @@ pub struct Stats {
     pub expiry_time_outs: Counter,
     /// Keys that defragmentation has moved.
     pub defrag_moves: Counter,
+    /// Blocks of memory that defragmentation has moved.
+    pub defrag_blocks: Counter,
+    /// The processor time of the longest step of defragmentation, in microseconds.
+    pub defrag_step_max_us: Counter,
     /// Whether a pass of defragmentation runs.
     pub is_defragmenting: AtomicBool,
     /// For how long memory was above `maxmemory` in all, ms.
@@ -384,6 +388,8 @@ impl Stats {
             &self.expiry_us,
             &self.expiry_time_outs,
             &self.defrag_moves,
+            &self.defrag_blocks,
+            &self.defrag_step_max_us,
             &self.over_memory_total_ms,
             &self.over_memory_now_ms,
             &self.expired_keys,

@@ -58,6 +58,11 @@ pub trait ExtensionType: Clone + Default + Send + Sync + 'static {
     /// When the item is malformed, or cannot follow the previous items.
     fn push_item(&mut self, item: &[u8]) -> Result<(), Invalid>;
 
+    /// Moves the memory that holds the item at `index` to a new allocation, for defragmentation, and returns
+    /// the number of copied bytes. Calling this for all items must move every block that the value owns.
+    /// Shared blocks stay where they are, because moving them would keep them in memory twice.
+    fn relocate_item(&mut self, index: usize) -> usize;
+
     /// The value's memory in bytes, including shared blocks. It is called for every change, so it must not
     /// iterate over the value.
     fn memory_bytes(&self) -> usize;

@@ -41,6 +41,8 @@ trait AnyValue: Any + Send + Sync {
     fn item_count(&self) -> usize;
     fn item(&self, index: usize) -> Cow<'_, [u8]>;
     fn push_item(&mut self, item: &[u8]) -> Result<(), Invalid>;
+    fn relocate_item(&mut self, index: usize) -> usize;
+    fn take(&mut self) -> Extension;
     fn memory_bytes(&self) -> usize;
 }
 
@@ -71,6 +73,14 @@ impl<T: ExtensionType> AnyValue for T {
 
     fn push_item(&mut self, item: &[u8]) -> Result<(), Invalid> {
         ExtensionType::push_item(self, item)
+    }
+
+    fn relocate_item(&mut self, index: usize) -> usize {
+        ExtensionType::relocate_item(self, index)
+    }
+
+    fn take(&mut self) -> Extension {
+        Extension::new(std::mem::take(self))
     }
 
     fn memory_bytes(&self) -> usize {
@@ -131,6 +141,16 @@ impl Extension {
     /// When the item is malformed, or cannot follow the previous items.
     pub fn push_item(&mut self, item: &[u8]) -> Result<(), Invalid> {
         self.0.push_item(item)
+    }
+
+    /// Calls [`ExtensionType::relocate_item`].
+    pub fn relocate_item(&mut self, index: usize) -> usize {
+        self.0.relocate_item(index)
+    }
+
+    /// Moves the two boxes around the value to newly allocated memory.
+    pub fn relocate_boxes(&mut self) {
+        *self = AnyValue::take(&mut **self.0);
     }
 
     /// The value's memory in bytes, including blocks that it shares with clones.

@@ -38,11 +38,11 @@ pub(crate) struct Wide {
     pub is_object: bool,
     pub parts: Vec<Part>,
     /// For each member: the hash of its name, and its part's number.
-    names: HashTable<(u32, u32)>,
+    pub names: HashTable<(u32, u32)>,
     hasher: RandomState,
     /// The position in `parts` of the part with each number.
-    positions: Vec<u32>,
-    free_numbers: Vec<u32>,
+    pub positions: Vec<u32>,
+    pub free_numbers: Vec<u32>,
     /// The sums of the text sizes and of the memory sizes of all parts; see [`Part::sizes`].
     sizes: [usize; 2],
 }

@@ -11,6 +11,8 @@ mod text;
 mod edit;
 /// A document in memory.
 mod document;
+/// Moves a document to newly allocated memory.
+mod relocate;
 /// Reads the values of a document.
 mod view;
 /// JSONPath.
@@ -19,6 +21,7 @@ mod path;
 pub use document::Json;
 pub use edit::{Edit, Misfit, Place, Step};
 pub use path::{Budget, Match, Path, PathError};
+pub use relocate::Mover;
 pub use text::{BYTES_MAX, DEPTH_MAX, Number, Text, TextError};
 pub use view::{JsonRef, Kind, Layout, unquoted};
 

@@ -1,5 +1,8 @@
 //! The keys of one slot in one database: lookup, expiry, memory. Only `apply` changes them.
 
+/// Moves a keyspace to newly allocated memory.
+mod relocate;
+
 use crate::mutation::Expiry;
 use crate::types::deferred_free::{DEFER_BYTES_MIN, free_later, free_slot_later};
 use crate::types::entry::{Entry, HeaderValue};
@@ -529,22 +532,6 @@ impl Keyspace {
     /// Calls `show` with about `count` entries from `cursor` on; see [`Table::scan`].
     pub(crate) fn scan_entries<'k>(&'k self, cursor: u64, count: usize, show: impl FnMut(&'k Entry)) -> u64 {
         self.keys.scan(&KeyInElement, cursor, count, show)
-    }
-
-    /// Moves about `count` entries from `cursor` on to newly allocated memory; see [`Table::scan`]. Returns
-    /// the next cursor and the number of entries.
-    pub(crate) fn relocate(&mut self, cursor: u64, count: usize) -> (u64, usize) {
-        let mut found = Vec::with_capacity(count);
-        let next = self.scan_entries(cursor, count, |entry| {
-            found.push((hash_of(entry.key()), std::ptr::from_ref(entry)));
-        });
-        for &(hash, place) in &found {
-            self.keys
-                .find_mut(hash, |entry| std::ptr::eq(entry, place))
-                .into_iter()
-                .for_each(Entry::relocate);
-        }
-        (next, found.len())
     }
 
     /// Takes the key's value out, and stores the result of `substitute` in its place. Returns `None` for a

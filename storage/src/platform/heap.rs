@@ -6,7 +6,7 @@ use std::ffi::{CStr, c_char, c_long, c_void};
 
 use libmimalloc_sys::{
     mi_collect, mi_good_size, mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_page_max_reclaim,
-    mi_option_purge_delay, mi_option_set_default, mi_stats_print_out,
+    mi_option_purge_delay, mi_option_set_default, mi_options_print_out, mi_stats_print_out,
 };
 
 /// Limits the number of partly used pages that mimalloc lets a thread keep for itself. Without a limit, a
@@ -75,7 +75,7 @@ pub(super) unsafe fn discard_at(bytes: *mut u8, length: usize) {
     unsafe { libc::madvise(bytes.with_addr(start).cast(), whole, libc::MADV_DONTNEED) };
 }
 
-/// The allocator's own report.
+/// The allocator's own report, followed by its options.
 pub fn report() -> String {
     /// Output callback. It must not allocate, because mimalloc may hold its locks while it reports.
     unsafe extern "C" fn add(part: *const c_char, text: *mut c_void) {
@@ -85,8 +85,11 @@ pub fn report() -> String {
     }
     const BYTES_MAX: usize = 64 << 10;
     let mut text = Vec::<u8>::with_capacity(BYTES_MAX);
-    // SAFETY: `add` is called only before the function returns, and only on this thread.
-    unsafe { mi_stats_print_out(Some(add), (&raw mut text).cast()) };
+    // SAFETY: `add` is called only before these functions return, and only on this thread.
+    unsafe {
+        mi_stats_print_out(Some(add), (&raw mut text).cast());
+        mi_options_print_out(Some(add), (&raw mut text).cast());
+    }
     String::from_utf8_lossy(&text).into_owned()
 }
 

@@ -3,47 +3,49 @@
 //! fills some of these pages and empties the others. The pass changes no data, so it writes nothing to the
 //! log.
 
-use holdfast_ids::{DatabaseId, SlotId};
+use std::time::Duration;
+
+use holdfast_ids::SlotId;
 
 use super::Slots;
+use crate::platform::locks::MutexGuard;
+use crate::types::relocation::{Paused, Progress, Relocation};
 
-/// Number of keys that are moved per acquisition of a slot's lock.
-const KEYS_PER_STEP: usize = 64;
+/// How long a step waits for a slot that a command holds.
+const LOCK_WAIT: Duration = Duration::from_millis(1);
 
-/// The position of a pass through all keys.
+/// The position of a pass through all slots.
 #[derive(Default)]
 pub struct DefragPass {
     slot: SlotId,
-    database: DatabaseId,
-    cursor: u64,
 }
 
 impl DefragPass {
-    /// Moves the next few keys, and returns their number; `None` when the pass is complete. A slot that a
-    /// command holds is skipped.
-    pub fn step(&mut self, slots: &Slots) -> Option<usize> {
-        let mut moved = 0;
-        if let Some(mut slot) = slots.slots[self.slot.index()].try_lock() {
-            let mut from = slot.databases().map(|(database, _)| database).filter(|id| *id >= self.database);
-            let database = from.next();
-            let next = from.next();
-            drop(from);
-            if let Some(database) = database {
-                self.database = database;
-                (self.cursor, moved) = slot.relocate(database, self.cursor, KEYS_PER_STEP);
-                if let Some(database) = if self.cursor == 0 { next } else { Some(database) } {
-                    self.database = database;
-                    return Some(moved);
-                }
-            }
-        }
-        *self = Self { slot: SlotId::new(self.slot.number() + 1)?, ..Self::default() };
-        Some(moved)
+    /// Runs one short step, which holds one slot. All steps of a pass must get the same `relocation`.
+    ///
+    /// A slot that stays locked is tried again in the next step. It must not be skipped, because the busiest
+    /// slot may hold one large collection with most of the node's data.
+    pub fn step(&mut self, slots: &Slots, relocation: &mut Relocation) -> Progress {
+        let mut slot = slots.slots[self.slot.index()].try_lock_for(LOCK_WAIT).ok_or(Paused)?;
+        let databases = slot.databases().count();
+        let progress = relocation.step(|it| {
+            it.indexes(databases, |it, index| {
+                slot.keyspaces_mut().nth(index).map_or(Ok(()), |keys| keys.relocate(it))
+            })
+        });
+        // The next step may lock the same slot at once, so a waiting command must get its turn first.
+        MutexGuard::unlock_fair(slot);
+        progress?;
+        let Some(next) = SlotId::new(self.slot.number() + 1) else { return Ok(()) };
+        self.slot = next;
+        Err(Paused)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use holdfast_ids::DatabaseId;
+
     use super::*;
     use crate::mutation::{Mutation, SmallList};
     use crate::slots::Scratch;
@@ -64,7 +66,24 @@ mod tests {
         data.commit().unwrap();
         let state = || (store.digest(), store.slots().memory_bytes(), store.log().end());
         let (before, mut pass) = (state(), DefragPass::default());
-        assert_eq!(std::iter::from_fn(|| pass.step(store.slots())).sum::<usize>(), 1001);
+        let mut relocation = Relocation::default();
+        while pass.step(store.slots(), &mut relocation).is_err() {}
+        assert_eq!(relocation.take_moved().keys, 1001);
         assert_eq!(state(), before);
+    }
+
+    #[test]
+    fn a_pass_does_not_skip_a_slot_that_a_command_holds() {
+        let temp = tempfile::tempdir().unwrap();
+        let store = open(temp.path());
+        set(&store, "key", "value");
+        let (id, mut relocation) = (SlotId::from_key(b"key"), Relocation::default());
+        let mut pass = DefragPass { slot: id };
+        let mut step = || pass.step(store.slots(), &mut relocation);
+        store
+            .slots()
+            .with(id, |_| std::thread::scope(|scope| scope.spawn(&mut step).join().unwrap().unwrap_err()));
+        while step().is_err() {}
+        assert_eq!(relocation.take_moved().keys, 1);
     }
 }

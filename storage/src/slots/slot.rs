@@ -180,10 +180,9 @@ impl Slot {
         other_database(&mut self.others, id)
     }
 
-    /// See [`Keyspace::relocate`].
-    pub(super) fn relocate(&mut self, id: DatabaseId, cursor: u64, count: usize) -> (u64, usize) {
-        let is_left_out = id == DatabaseId::SYSTEM || self.keyspace(id).is_empty();
-        if is_left_out { (0, 0) } else { self.database(id).keys.relocate(cursor, count) }
+    /// The keys of all databases, for defragmentation. The caller must not change their contents.
+    pub(super) fn keyspaces_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
+        self.databases_mut().map(|database| &mut database.keys)
     }
 
     pub(super) fn take_system_change(&mut self) -> bool {

@@ -3,6 +3,8 @@
 
 use std::ops::{Index, IndexMut};
 
+use super::relocation::{Progress, Relocation};
+
 /// The number of elements in a chunk. When the vector grows, it allocates at most one chunk at a time.
 const CHUNK: usize = 512;
 
@@ -53,6 +55,21 @@ impl<T> ChunkedVec<T> {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.0.iter().flatten()
+    }
+
+    /// Moves what the elements own with `visit`, and the chunks, to newly allocated memory.
+    pub(crate) fn relocate(
+        &mut self,
+        relocation: &mut Relocation,
+        mut visit: impl FnMut(&mut Relocation, &mut T) -> Progress,
+    ) -> Progress {
+        relocation.each_nested(&mut self.0, |relocation, chunk| {
+            relocation.each_nested(chunk, &mut visit)?;
+            relocation.vec(chunk);
+            Ok(())
+        })?;
+        relocation.vec(&mut self.0);
+        Ok(())
     }
 
     /// Memory in bytes, without the memory that the elements own. It is computed without iterating over the

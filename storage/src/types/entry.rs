@@ -13,6 +13,7 @@ use std::ops::Range;
 
 use super::heap_block::{HEAP_BLOCK_MAX, HeapBlock, Kind, ShortBlockWord, SmallOrLarge, Word};
 use super::packed::{Integer, Length, take_length};
+use super::relocation::{Progress, Relocation};
 use super::table::Keyed;
 use super::{
     Extension, Hash, Json, List, Set, SortedSet, Stream, StringRef, Value, ValueRef, extension_types,
@@ -36,9 +37,6 @@ const FRONT_MAX: usize = 15;
 const SHORT_EXPIRY_BASE_MS: u64 = 1_767_225_600_000;
 /// The first byte of an expiry time that does not fit the short encoding.
 const LONG_EXPIRY: u8 = 0xff;
-/// The size in bytes of the largest string that [`Entry::relocate`] moves. A larger string has its own memory
-/// pages, so moving it would not reduce fragmentation.
-const RELOCATED_MAX: usize = 128 << 10;
 
 /// A value that is stored in the header of its key's block, and not inline in the block's bytes.
 pub(crate) enum HeaderValue {
@@ -452,33 +450,34 @@ impl Entry {
         text[offset..end].copy_from_slice(bytes);
     }
 
-    /// Moves the key to newly allocated memory, and also its value if that is a string or a small (packed)
-    /// collection.
-    pub(crate) fn relocate(&mut self) {
-        let block = match self.0.view_mut() {
-            Kind::Small(block) => return block.relocate(),
-            Kind::Large(block) => block,
-        };
-        if block.len() <= RELOCATED_MAX {
-            block.relocate();
-        }
-        match block.header_mut() {
-            HeaderValue::Text(text) if text.capacity() <= RELOCATED_MAX => {
-                // Keep the same capacity, because that is what the keyspace has counted as the string's
-                // memory.
-                let mut moved = Box::new(Vec::with_capacity(text.capacity()));
-                moved.extend_from_slice(text);
-                drop(std::mem::replace(text, moved));
+    /// Moves the key and its value to newly allocated memory.
+    pub(crate) fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        match self.0.view_mut() {
+            Kind::Small(block) => relocation.block(block),
+            Kind::Large(block) => {
+                match block.header_mut() {
+                    HeaderValue::Text(text) => {
+                        relocation.vec(text);
+                        relocation.boxed(text);
+                    }
+                    HeaderValue::Hash(hash) => hash.relocate(relocation)?,
+                    HeaderValue::List(list) => list.relocate(relocation)?,
+                    HeaderValue::Set(set) => set.relocate(relocation)?,
+                    HeaderValue::SortedSet(set) => set.relocate(relocation)?,
+                    HeaderValue::Stream(stream) => stream.relocate(relocation)?,
+                    HeaderValue::Json(json) => json.relocate(relocation)?,
+                    HeaderValue::Extension(value) => {
+                        relocation.indexes(value.item_count(), |relocation, index| {
+                            relocation.admits(value.relocate_item(index));
+                            Ok(())
+                        })?;
+                        value.relocate_boxes();
+                    }
+                }
+                relocation.block(block);
             }
-            HeaderValue::Hash(hash) => hash.relocate(),
-            HeaderValue::List(list) => list.relocate(),
-            HeaderValue::Set(set) => set.relocate(),
-            HeaderValue::SortedSet(set) => set.relocate(),
-            HeaderValue::Text(_)
-            | HeaderValue::Stream(_)
-            | HeaderValue::Json(_)
-            | HeaderValue::Extension(_) => {}
         }
+        Ok(())
     }
 
     /// Memory of the entry with its value, in bytes. It is computed without iterating over the value.
@@ -574,7 +573,7 @@ mod tests {
                     }
                     8 => {
                         let bytes = entry.memory_bytes();
-                        entry.relocate();
+                        entry.relocate(&mut Relocation::default()).unwrap();
                         prop_assert_eq!(entry.memory_bytes(), bytes);
                     }
                     5 => entry = entry.renamed(b"other").renamed(&key),

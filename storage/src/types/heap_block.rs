@@ -365,14 +365,6 @@ impl<A, B, WA: Word, WB: Word> SmallOrLarge<A, B, WA, WB> {
         }
     }
 
-    /// Moves a block of the small kind to newly allocated memory. A block of the large kind stays where it
-    /// is.
-    pub fn relocate_small(&mut self) {
-        if let Kind::Small(block) = self.view_mut() {
-            block.relocate();
-        }
-    }
-
     /// Takes the block out.
     pub fn take(self) -> Kind<HeapBlock<A, WA, 0>, HeapBlock<B, WB, 1>> {
         let this = ManuallyDrop::new(self);

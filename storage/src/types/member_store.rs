@@ -10,6 +10,7 @@
 use super::chunked_vec::ChunkedVec;
 use super::heap_block::HeapBlock;
 use super::prefetch::prefetch;
+use super::relocation::{Progress, Relocation};
 use super::table::KeySource;
 
 /// Members are moved to compact the store only when the free entries of `places` outnumber the occupied ones
@@ -170,6 +171,16 @@ impl MemberStore {
             }
         });
         (0..std::mem::take(&mut self.free)).for_each(|_| drop(self.places.pop()));
+    }
+
+    /// Moves the store to newly allocated memory. The members keep their numbers.
+    pub(crate) fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        self.places.relocate(relocation, |relocation, place| {
+            if let Place::Taken { member, .. } = place {
+                relocation.block(member);
+            }
+            Ok(())
+        })
     }
 
     /// Memory in bytes, computed without iterating over the members.

@@ -12,6 +12,8 @@ pub mod last_use;
 pub mod prefetch;
 /// A heap block of any length behind a pointer of eight bytes.
 pub(crate) mod heap_block;
+/// Moves the blocks of a data structure to newly allocated memory, in short steps.
+pub mod relocation;
 /// A vector in chunks: growth never moves more than one chunk of elements.
 mod chunked_vec;
 /// Strings stored back to back in one run of bytes.

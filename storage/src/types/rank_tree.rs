@@ -9,6 +9,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::relocation::{Progress, Relocation};
+
 /// The maximum number of elements in a leaf. A leaf that would exceed it is split.
 const LEAF_MAX: usize = 128;
 /// The maximum number of children of an inner node. A node that would exceed it is split.
@@ -48,7 +50,26 @@ impl<T> Default for RankTree<T> {
     }
 }
 
+impl<T> Default for Node<T> {
+    fn default() -> Self {
+        Self::Leaf(Vec::new())
+    }
+}
+
 impl<T: Copy> Node<T> {
+    fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        match self {
+            Self::Leaf(elements) => relocation.vec(elements),
+            Self::Inner(children) => {
+                relocation.each_nested(children, |relocation, child| {
+                    relocation.unshared(&mut child.node, |relocation, node| node.relocate(relocation))
+                })?;
+                relocation.vec(children);
+            }
+        }
+        Ok(())
+    }
+
     fn first(&self) -> Option<T> {
         match self {
             Self::Leaf(elements) => elements.first().copied(),
@@ -341,6 +362,18 @@ impl<T: Copy> RankTree<T> {
     /// The elements from this rank down to the first.
     pub fn iter_rev_from(&self, rank: usize) -> Walk<'_, T, true> {
         Walk::new(&self.root, if rank < self.length { Some(rank) } else { None })
+    }
+
+    /// Moves the nodes to newly allocated memory.
+    pub(crate) fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        self.root.relocate(relocation)
+    }
+
+    /// As [`Self::relocate`], and also moves the box.
+    pub(crate) fn relocate_boxed(self: &mut Box<Self>, relocation: &mut Relocation) -> Progress {
+        self.relocate(relocation)?;
+        relocation.boxed(self);
+        Ok(())
     }
 
     /// Approximate memory in bytes, computed without traversing the tree.

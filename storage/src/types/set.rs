@@ -8,6 +8,7 @@ use super::heap_block::{HeapBlock, Kind, SmallOrLarge};
 use super::key_hash::{hash_of, hashes_of};
 use super::limits::{SET_MAX_INTSET_ENTRIES, SET_MAX_LISTPACK_ENTRIES, SET_MAX_LISTPACK_VALUE};
 use super::packed::Packed;
+use super::relocation::{Progress, Relocation};
 use super::table::{KeyInElement, Keyed, Table};
 use crate::number::parse_i64;
 
@@ -109,9 +110,16 @@ impl Set {
         Self(SmallOrLarge::large(HeapBlock::new(Members::default(), (), &[])))
     }
 
-    /// If the set uses a small encoding, moves it to newly allocated memory (for defragmentation).
-    pub(crate) fn relocate(&mut self) {
-        self.0.relocate_small();
+    /// Moves the set to newly allocated memory.
+    pub(crate) fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        match self.0.view_mut() {
+            Kind::Small(packed) => relocation.block(packed),
+            Kind::Large(large) => {
+                large.header_mut().table.relocate(relocation, |it, member| it.block(&mut member.0))?;
+                relocation.block(large);
+            }
+        }
+        Ok(())
     }
 
     /// Number of members.

@@ -141,6 +141,14 @@ pub enum Type {
 }
 
 impl Type {
+    /// Every type.
+    pub fn all() -> impl Iterator<Item = Self> {
+        let built_in =
+            [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream, Self::Json];
+        let extensions = extension_types::ALL.iter().map(|registration| Self::Extension(registration.info));
+        built_in.into_iter().chain(extensions)
+    }
+
     /// Its name, as the command TYPE returns it.
     pub const fn name(self) -> &'static str {
         match self {
@@ -157,10 +165,7 @@ impl Type {
 
     /// The type with this [name](Self::name); `None` for one that holdfast does not have.
     pub fn named(name: &str) -> Option<Self> {
-        let all =
-            [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream, Self::Json];
-        let extensions = extension_types::ALL.iter().map(|registration| Self::Extension(registration.info));
-        all.into_iter().chain(extensions).find(|it| it.name() == name)
+        Self::all().find(|it| it.name() == name)
     }
 }
 

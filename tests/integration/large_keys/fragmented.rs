@@ -22,7 +22,8 @@ fn fill(client: &mut Client, length: usize) {
 #[test]
 fn work_that_does_not_fit_beside_half_empty_pages_is_refused_before_the_kernel_kills_the_node() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let options = ["--maxmemory", &MAXMEMORY.to_string(), "--checkpoint-log-size", "1gb"];
+    let options =
+        ["--maxmemory", &MAXMEMORY.to_string(), "--checkpoint-log-size", "1gb", "--activedefrag", "no"];
     let mut node = Node::new(crate::BINARY, directory.path(), &options);
     let limit = MemoryLimit::put_on(&mut node, 2 * MAXMEMORY + 128 * MIB);
     node.start();

@@ -3,5 +3,6 @@
 mod crash_recovery;
 mod damage_repair;
 mod data_directories;
+mod defragmentation;
 mod standalone;
 mod unix_socket;

@@ -9,6 +9,8 @@ pub mod long_run;
 pub mod wait;
 /// A process that ends with its test.
 pub mod child;
+/// An allocator that records which blocks a test has allocated.
+pub mod allocations;
 /// Lists, copies and damages files.
 pub mod files;
 /// Bytes that earlier versions wrote, for the tests of the formats.

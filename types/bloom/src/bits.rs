@@ -47,6 +47,24 @@ impl Bits {
         &mut Arc::make_mut(&mut self.groups[index / GROUP_BLOCKS])[index % GROUP_BLOCKS]
     }
 
+    /// Moves a block to newly allocated memory, and with a group's first block also the group. Whatever is
+    /// shared stays where it is. Returns the number of copied bytes.
+    pub(crate) fn relocate_block(&mut self, index: usize) -> usize {
+        let group = &mut self.groups[index / GROUP_BLOCKS];
+        let Some(blocks) = Arc::get_mut(group) else { return 0 };
+        let block = &mut blocks[index % GROUP_BLOCKS];
+        let mut bytes = 0;
+        if Arc::strong_count(block) == 1 {
+            *block = Block::from(&**block);
+            bytes += block.len();
+        }
+        if index.is_multiple_of(GROUP_BLOCKS) {
+            bytes += size_of_val(&blocks[..]);
+            *group = Arc::new(blocks.clone());
+        }
+        bytes
+    }
+
     pub(crate) fn is_set(&self, bit: u64) -> bool {
         let byte = (bit / 8) as usize;
         self.block(byte / BLOCK_BYTES)[byte % BLOCK_BYTES] & 1 << (bit % 8) != 0

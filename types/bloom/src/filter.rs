@@ -245,6 +245,15 @@ impl ExtensionType for Filter {
 
     /// Blocks that are still all zeros count in full, so that filling a layer never needs more memory than
     /// was granted when the layer was added.
+    fn relocate_item(&mut self, index: usize) -> usize {
+        if index > 0 {
+            return self.bits.relocate_block(index - 1);
+        }
+        // Cloning the bits copies only the pointers to their groups.
+        *self = self.clone();
+        size_of_val(&self.layers[..])
+    }
+
     fn memory_bytes(&self) -> usize {
         memory_of(self.layers.len(), self.bits.bytes())
     }

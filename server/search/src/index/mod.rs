@@ -17,14 +17,15 @@ use std::sync::{Arc, Weak};
 use foldhash::HashMap;
 use foldhash::fast::FixedState;
 use holdfast_storage::platform::locks::Mutex;
+use holdfast_storage::types::relocation::{Progress, Relocation};
 use roaring::RoaringBitmap;
 
 use crate::document::Document;
 use crate::query::Statistics;
 use crate::schema::Schema;
 pub(crate) use candidates::{Candidates, Finder};
-use postings::Postings;
 pub(crate) use postings::Vocabulary;
+use postings::{Postings, relocate_bitmap};
 use relisting::Listing;
 pub(crate) use relisting::Relisting;
 pub(crate) use table::{Shared, Table};
@@ -195,6 +196,42 @@ impl Index {
     /// The documents that have expired, or that have an expired field.
     pub fn due(&self, now_ms: u64) -> RoaringBitmap {
         self.expiries.range(..=(now_ms, u32::MAX)).map(|(_, number)| *number).collect()
+    }
+
+    /// Moves the documents, the postings and the tables to newly allocated memory.
+    pub fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        relocation.in_turn(
+            self,
+            &[
+                Self::relocate_documents,
+                |it, index| {
+                    it.each(&mut index.numbers, |it, numbers| {
+                        // Cloning a key touches its memory to count the reference, which costs about as
+                        // much as copying a cache line.
+                        it.cloned(numbers, numbers.capacity() * 64);
+                    })
+                },
+                |it, index| it.members(&mut index.expiries),
+                |it, index| it.each_nested(&mut index.fields, |it, postings| postings.relocate(it)),
+            ],
+        )?;
+        relocate_bitmap(&mut self.all, relocation);
+        relocate_bitmap(&mut self.unlisted, relocation);
+        relocation.vec(&mut self.numbers);
+        relocation.vec(&mut self.fields);
+        Ok(())
+    }
+
+    fn relocate_documents(relocation: &mut Relocation, index: &mut Self) -> Progress {
+        index.table.relocate(relocation, |relocation, document| {
+            document.relocate(relocation)?;
+            // The document shares its key with `numbers`, and must continue to share it.
+            let numbers = &mut index.numbers[key_table(&document.key)];
+            numbers.remove(&document.key);
+            relocation.shared_bytes(&mut document.key);
+            numbers.insert(document.key.clone(), document.number);
+            Ok(())
+        })
     }
 
     pub fn statistics(&self) -> Statistics {

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::ops::Range;
 
+use holdfast_storage::types::relocation::{Progress, Relocation};
 use roaring::RoaringBitmap;
 use smallvec::SmallVec;
 
-use crate::document::{Term, Value};
+use crate::document::{Term, Value, relocate_small_vec};
 use crate::query::{Pattern, Work, ordered};
 use crate::schema::{Field, Flag};
 
@@ -100,6 +101,19 @@ impl Terms {
         is_changed
     }
 
+    fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        relocation.entries(&mut self.terms, |relocation, term, numbers| {
+            relocate_small_vec(term, relocation);
+            match numbers {
+                Numbers::Few(few) => relocate_small_vec(few, relocation),
+                Numbers::Many(many) => {
+                    relocate_bitmap(many, relocation);
+                    relocation.boxed(many);
+                }
+            }
+        })
+    }
+
     pub fn vocabulary(&self) -> Vocabulary {
         let in_documents = |count| {
             self.terms.values().filter(|it| matches!(it, Numbers::Few(few) if few.len() == count)).count()
@@ -163,6 +177,17 @@ impl Numbers {
             Self::Few(_) | Self::Many(_) => {}
         }
     }
+}
+
+/// Moves a bitmap to newly allocated memory. A bitmap can only be cloned as a whole, so one that is too large
+/// for a step stays where it is.
+pub(super) fn relocate_bitmap(bitmap: &mut RoaringBitmap, relocation: &mut Relocation) {
+    const CONTAINER_BYTES_MAX: usize = 8 << 10;
+    /// Allocating a container takes about as long as copying this many bytes.
+    const ALLOCATION_BYTES: usize = 256;
+    let containers = bitmap.statistics().n_containers as usize;
+    let bytes = (2 * bitmap.len() as usize).min(containers * CONTAINER_BYTES_MAX);
+    relocation.cloned(bitmap, bytes + (containers + 1) * ALLOCATION_BYTES);
 }
 
 /// The cost of iterating over a bitmap, in steps of [`Work`].
@@ -247,6 +272,20 @@ impl Postings {
         let mut entries = self.numbers.range(next.unwrap_or((from, 0))..).take_while(|(bits, _)| *bits <= to);
         found.extend(entries.by_ref().take(STEPS_AT_ONCE / ENTRY_STEPS).map(|(_, number)| *number));
         entries.next().copied()
+    }
+
+    /// Moves the postings to newly allocated memory.
+    pub fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        relocation.in_turn(
+            self,
+            &[
+                |it, postings| postings.terms.relocate(it),
+                |it, postings| postings.stems.relocate(it),
+                |it, postings| it.members(&mut postings.numbers),
+            ],
+        )?;
+        relocate_bitmap(&mut self.missing, relocation);
+        Ok(())
     }
 
     pub fn terms(&self) -> usize {

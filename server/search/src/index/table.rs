@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use holdfast_storage::types::relocation::{Progress, Relocation};
 use roaring::RoaringBitmap;
 
 use crate::document::Document;
@@ -45,6 +46,16 @@ fn remove_from<T>(chunk: &mut Chunk<T>, position: usize) -> Arc<T> {
         chunk.shrink_to_fit();
     }
     old
+}
+
+fn relocate_chunk<T: Default>(
+    chunk: &mut Chunk<T>,
+    relocation: &mut Relocation,
+    mut visit: impl FnMut(&mut Relocation, &mut T) -> Progress,
+) -> Progress {
+    relocation.each_nested(chunk, |relocation, (_, item)| relocation.unshared(item, &mut visit))?;
+    relocation.vec(chunk);
+    Ok(())
 }
 
 impl Shared {
@@ -102,6 +113,28 @@ impl Table {
         let page = self.0.get(&(number >> PAGE_BITS))?;
         let chunk = &page[place_in(page, number >> CHUNK_BITS).ok()?].1;
         Some(&chunk[place_in(chunk, number).ok()?].1)
+    }
+
+    /// Moves what the documents own with `visit`, and the table, to newly allocated memory. Whatever a search
+    /// or a write is using stays where it is, so they still see when their documents are marked as replaced.
+    pub(super) fn relocate(
+        &mut self,
+        relocation: &mut Relocation,
+        visit: impl FnMut(&mut Relocation, &mut Document) -> Progress,
+    ) -> Progress {
+        relocation.in_turn(
+            &mut (&mut self.0, visit),
+            &[
+                |it, (pages, visit)| {
+                    it.values(pages, |it, page| {
+                        it.unshared(page, |it, page| {
+                            relocate_chunk(page, it, |it, chunk| relocate_chunk(chunk, it, &mut *visit))
+                        })
+                    })
+                },
+                |it, (pages, _)| it.entries(pages, |_, _, _| {}),
+            ],
+        )
     }
 
     /// Returns a snapshot of the pages that contain at least the first `count` of these documents.

@@ -184,7 +184,7 @@ directives! {
     /// need.
     activedefrag: bool = flag("activedefrag", "yes")
         .note("A pass begins when resident memory exceeds 1.5 times `used_memory` by 32 MB, and uses up to a \
-            fifth of a core. It moves keys, strings and small collections. Redis's default is `no`."),
+            fifth of a core. It moves values of every type, and search indexes. Redis's default is `no`."),
     /// Whether this node builds the indexes that FT.CREATE has defined.
     search_indexes: bool = flag("search-indexes", "yes").fixed()
         .note("Only in holdfast. With `no`, the node builds no indexes and answers no searches, but \

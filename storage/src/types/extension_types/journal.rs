@@ -66,6 +66,14 @@ impl ExtensionType for Journal {
         Ok(())
     }
 
+    fn relocate_item(&mut self, index: usize) -> usize {
+        if index == 0 {
+            self.0 = self.0.clone();
+        }
+        self.0[index] = Arc::from(&*self.0[index]);
+        self.0[index].len()
+    }
+
     fn memory_bytes(&self) -> usize {
         self.0.iter().map(|line| size_of::<Arc<[u8]>>() + line.len()).sum()
     }

@@ -10,6 +10,7 @@ use super::super::heap_block::HeapBlock;
 use super::super::key_hash::hash_of;
 use super::super::packed::{Length, take_length};
 use super::super::rank_tree::RankTree;
+use super::super::relocation::{Progress, Relocation};
 use super::super::table::{KeyInElement, Keyed, Table};
 
 /// A hash of at most this many fields has no expiry index, which saves memory. Its expiries are found by a
@@ -209,6 +210,17 @@ impl Fields {
             self.table.find(hash, is_it).expect("each indexed expiry has a field").key()
         });
         few.into_iter().map(|(_, name)| name).chain(indexed)
+    }
+
+    /// Moves the fields, their table and the expiry index to newly allocated memory.
+    pub(super) fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        relocation.in_turn(
+            self,
+            &[
+                |it, fields| fields.table.relocate(it, |it, field| it.block(&mut field.0)),
+                |it, fields| fields.expiries.as_mut().map_or(Ok(()), |index| index.relocate_boxed(it)),
+            ],
+        )
     }
 
     /// Memory of the table, the fields and the expiry index, bytes, without `Self`.

@@ -10,6 +10,7 @@ use super::heap_block::{HeapBlock, Kind, SmallOrLarge};
 use super::key_hash::{hash_of, hashes_of};
 use super::limits::{HASH_MAX_LISTPACK_ENTRIES, HASH_MAX_LISTPACK_VALUE};
 use super::packed::{Items, Uncounted};
+use super::relocation::{Progress, Relocation};
 use super::table::KeyInElement;
 
 use fields::{Field, Fields};
@@ -74,9 +75,16 @@ impl<'h> Iterator for Pairs<'h> {
 }
 
 impl Hash {
-    /// If the hash uses the small encoding, moves it to newly allocated memory (for defragmentation).
-    pub(crate) fn relocate(&mut self) {
-        self.0.relocate_small();
+    /// Moves the hash to newly allocated memory.
+    pub(crate) fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        match self.0.view_mut() {
+            Kind::Small(packed) => relocation.block(packed),
+            Kind::Large(large) => {
+                large.header_mut().relocate(relocation)?;
+                relocation.block(large);
+            }
+        }
+        Ok(())
     }
 
     /// Number of fields.

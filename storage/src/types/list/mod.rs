@@ -10,6 +10,7 @@ use super::deferred_free::free_later;
 use super::heap_block::{HeapBlock, Kind, SmallOrLarge};
 use super::limits::is_small_list;
 use super::packed::{Items, Packed};
+use super::relocation::{Progress, Relocation};
 use super::tail_offsets::TailOffsets;
 
 /// Maximum size of a node in bytes; a longer element gets a node of its own. This is half of Redis's 8 KiB,
@@ -93,9 +94,16 @@ fn items_rev(packed: &Packed) -> impl Iterator<Item = &[u8]> {
 }
 
 impl List {
-    /// If the list uses the small encoding, moves it to newly allocated memory (for defragmentation).
-    pub(crate) fn relocate(&mut self) {
-        self.0.relocate_small();
+    /// Moves the list to newly allocated memory.
+    pub(crate) fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        match self.0.view_mut() {
+            Kind::Small(packed) => relocation.block(packed),
+            Kind::Large(large) => {
+                large.header_mut().relocate(relocation)?;
+                relocation.block(large);
+            }
+        }
+        Ok(())
     }
 
     /// Number of elements.
@@ -378,6 +386,19 @@ impl Node {
 }
 
 impl Nodes {
+    /// Moves the nodes to newly allocated memory, except those that a copy of the list shares.
+    fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        relocation.indexes(self.nodes.len(), |relocation, index| {
+            let packed = &mut self.nodes[index].packed;
+            if Arc::strong_count(packed) == 1 && relocation.admits(packed.memory_bytes()) {
+                *packed = Arc::new(copy_of(packed));
+            }
+            Ok(())
+        })?;
+        relocation.queue(&mut self.nodes);
+        Ok(())
+    }
+
     /// The last element, if its offset is remembered.
     fn known_last(&self) -> Option<&[u8]> {
         Some(self.nodes.back()?.packed.item_at(self.tail.last()?))

@@ -44,6 +44,7 @@ use std::marker::PhantomData;
 use std::ptr::NonNull;
 
 use super::prefetch::{LINE, prefetch};
+use super::relocation::{Progress, Relocation};
 
 const WORD: usize = 8;
 const LINE_WORDS: usize = LINE / WORD;
@@ -320,15 +321,40 @@ impl<T> SegmentTable<T> {
             return self.rebuild(words, rehash);
         }
         // The table has only one line both before and after growing, so the elements keep their places.
-        let mut grown = Self::with_words(words);
+        self.copy_to(words);
+    }
+
+    /// Moves the table to a new allocation of `words` words, in which the elements keep their places.
+    fn copy_to(&mut self, words: u32) {
+        let mut copy = Self::with_words(words);
+        assert!(words >= self.words && copy.lines() == self.lines().max(1), "the same lines");
         let bytes = self.words as usize * WORD;
         // SAFETY: both allocations have at least this many bytes. The copy has the initialised tags, and all
-        // places, filled or not. The elements now belong to `grown`. `self` does not drop them, because its
+        // places, filled or not. The elements now belong to `copy`. `self` does not drop them, because its
         // `len` is 0.
-        unsafe { grown.first.as_ptr().copy_from_nonoverlapping(self.first.as_ptr(), bytes) };
-        grown.len = std::mem::take(&mut self.len);
+        unsafe { copy.first.as_ptr().copy_from_nonoverlapping(self.first.as_ptr(), bytes) };
+        copy.len = std::mem::take(&mut self.len);
         self.forget_elements();
-        *self = grown;
+        *self = copy;
+    }
+
+    /// Moves what the elements own with `visit`, and the table, to newly allocated memory. `visit` must not
+    /// change an element's hash.
+    pub(crate) fn relocate(
+        &mut self,
+        relocation: &mut Relocation,
+        mut visit: impl FnMut(&mut Relocation, &mut T),
+    ) -> Progress {
+        let mut walk = self.walk();
+        // SAFETY: the walk returns each live element once, and the table is borrowed exclusively.
+        let elements = std::iter::from_fn(|| walk.next().map(|element| unsafe { &mut *element }));
+        let mut elements = smallvec::SmallVec::<_, 32>::from_iter(elements);
+        relocation.each(&mut elements, |relocation, element| visit(relocation, element))?;
+        drop(elements);
+        if relocation.admits(self.memory_bytes()) {
+            self.copy_to(self.words);
+        }
+        Ok(())
     }
 
     /// Makes room for `count` elements in total.

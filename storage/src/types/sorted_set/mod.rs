@@ -11,6 +11,7 @@ use super::limits::{ZSET_MAX_LISTPACK_ENTRIES, ZSET_MAX_LISTPACK_VALUE};
 use super::member_store::MemberStore;
 use super::packed::{Integer, Items, Packed};
 use super::rank_tree::{RankTree, Walk};
+use super::relocation::{Progress, Relocation};
 use super::table::Table;
 
 #[derive(Default)]
@@ -154,9 +155,23 @@ impl<'s, const DOWN: bool> Iterator for Entries<'s, DOWN> {
 }
 
 impl SortedSet {
-    /// If the sorted set uses the small encoding, moves it to newly allocated memory (for defragmentation).
-    pub(crate) fn relocate(&mut self) {
-        self.0.relocate_small();
+    /// Moves the sorted set to newly allocated memory.
+    pub(crate) fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        match self.0.view_mut() {
+            Kind::Small(packed) => relocation.block(packed),
+            Kind::Large(large) => {
+                relocation.in_turn(
+                    large.header_mut(),
+                    &[
+                        |it, set| set.store.relocate(it),
+                        |it, set| set.members.relocate(it, |_, _| {}),
+                        |it, set| set.order.relocate(it),
+                    ],
+                )?;
+                relocation.block(large);
+            }
+        }
+        Ok(())
     }
 
     /// Number of members.

@@ -12,6 +12,7 @@ use super::fill::Fill;
 use super::id::StreamId;
 use super::node::{Node, StreamEntry};
 use crate::types::deferred_free::free_later;
+use crate::types::relocation::{Progress, Relocation};
 
 /// The memory overhead of a node in bytes: its entry in the tree, and the reference counts of its `Arc`.
 const PLACE_BYTES: usize = 3 * size_of::<(StreamId, Arc<Node>)>() / 2 + 16;
@@ -49,6 +50,17 @@ impl Entries {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         self.memory
+    }
+
+    /// Moves the nodes and their tree to newly allocated memory.
+    pub(super) fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        relocation.in_turn(
+            &mut self.nodes,
+            &[
+                |it, nodes| it.values(nodes, |it, node| it.unshared(node, Node::relocate)),
+                |it, nodes| it.entries(nodes, |_, _, _| {}),
+            ],
+        )
     }
 
     /// Appends an entry, whose ID must be greater than all others.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::id::StreamId;
 use crate::types::rank_tree::RankTree;
+use crate::types::relocation::{Progress, Relocation};
 
 /// The number of deliveries at which counting stops. It marks an entry that no consumer can handle (XNACK
 /// FATAL).
@@ -141,6 +142,12 @@ impl Consumer {
         self.pending.iter_from(self.pending.rank(|id| *id < from))
     }
 
+    fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        self.pending.relocate(relocation)?;
+        relocation.slice(&mut self.name);
+        Ok(())
+    }
+
     fn remove_pending(&mut self, id: StreamId) {
         self.pending.remove_last_where(|known| *known <= id);
     }
@@ -245,6 +252,27 @@ impl Group {
         let of_consumers = self.pending.len() * size_of::<StreamId>() * 4 / 3;
         let of_order = self.by_time.memory_bytes() + self.released.memory_bytes();
         size_of::<Self>() + self.pending.memory_bytes() + of_order + of_consumers + self.consumers_memory
+    }
+
+    /// Moves the pending entries and the consumers to newly allocated memory.
+    pub(super) fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        relocation.in_turn(
+            self,
+            &[
+                |it, group| group.pending.relocate(it),
+                |it, group| group.by_time.relocate(it),
+                |it, group| group.released.relocate(it),
+                |it, group| it.entries(&mut group.numbers, |it, name, _| it.slice(name)),
+                |it, group| {
+                    it.each_nested(&mut group.consumers, |it, consumer| {
+                        consumer.as_mut().map_or(Ok(()), |consumer| consumer.relocate(it))
+                    })
+                },
+            ],
+        )?;
+        relocation.vec(&mut self.consumers);
+        relocation.vec(&mut self.free);
+        Ok(())
     }
 
     /// The number of the consumer with this name, and whether it is new: a consumer that does not exist is

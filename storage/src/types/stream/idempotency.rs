@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::id::StreamId;
+use crate::types::relocation::{Progress, Relocation};
 
 /// Memory of a name (idempotent ID) in addition to its bytes: its entries in three collections, which are
 /// about half full, and its reference counts.
@@ -127,6 +128,40 @@ impl Idempotency {
 
     pub(super) fn memory_bytes(&self) -> usize {
         size_of::<Self>() + self.memory
+    }
+
+    /// Moves the records to newly allocated memory.
+    pub(super) fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
+        relocation.in_turn(
+            self,
+            &[
+                |it, own| {
+                    it.entries(&mut own.producers, |it, name, producer| {
+                        it.shared_bytes(name);
+                        it.queue(&mut producer.by_age);
+                    })
+                },
+                |it, own| {
+                    it.values(&mut own.by_age, |it, known| {
+                        // A record must continue to share both of its names with its producer.
+                        let (shared, _) =
+                            own.producers.get_key_value(&known.producer).expect("it has a producer");
+                        known.producer = shared.clone();
+                        let producer = own.producers.get_mut(&known.producer).expect("it has a producer");
+                        let number = producer.numbers.remove(&known.name).expect("both have the same names");
+                        it.shared_bytes(&mut known.name);
+                        producer.numbers.insert(known.name.clone(), number);
+                        Ok(())
+                    })
+                },
+                |it, own| it.entries(&mut own.by_age, |_, _, _| {}),
+                |it, own| {
+                    it.values(&mut own.producers, |it, producer| {
+                        it.entries(&mut producer.numbers, |_, _, _| {})
+                    })
+                },
+            ],
+        )
     }
 
     /// Forgets all idempotent IDs, and uses this retention from now on.

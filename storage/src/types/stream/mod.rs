@@ -12,6 +12,8 @@ pub(crate) mod items;
 
 use std::collections::BTreeMap;
 
+use super::relocation::{Progress, Relocation};
+
 pub(crate) use entries::Entries;
 pub use groups::{Consumer, DELIVERIES_MAX, Group, PENDING_BYTES, Pending};
 pub use id::StreamId;
@@ -212,6 +214,24 @@ impl Stream {
     pub fn memory_bytes(&self) -> usize {
         let of_idempotency = self.idempotency().map_or(0, Idempotency::memory_bytes);
         size_of::<Self>() + self.entries.memory_bytes() + self.groups_memory + of_idempotency
+    }
+
+    /// Moves the entries, the groups and the idempotency records to newly allocated memory.
+    pub(crate) fn relocate(self: &mut Box<Self>, relocation: &mut Relocation) -> Progress {
+        relocation.in_turn(
+            &mut **self,
+            &[
+                |it, stream| stream.entries.relocate(it),
+                |it, stream| it.values(&mut stream.groups, |it, group| group.relocate(it)),
+                |it, stream| it.entries(&mut stream.groups, |it, name, _| it.slice(name)),
+                |it, stream| stream.idempotency.as_mut().map_or(Ok(()), |records| records.relocate(it)),
+            ],
+        )?;
+        if let Some(records) = self.idempotency.take_if(|_| relocation.admits(size_of::<Idempotency>())) {
+            self.idempotency = Some(Box::new(*records));
+        }
+        relocation.boxed(self);
+        Ok(())
     }
 
     /// Sets how long idempotency records are kept, and discards all existing ones.

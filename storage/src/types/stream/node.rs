@@ -19,6 +19,7 @@ use super::id::StreamId;
 use super::values::{FieldValue, Stored, most_bytes, put_first, put_value};
 use crate::types::limits::STREAM_NODE_MAX_BYTES;
 use crate::types::packed::{put_length, take_length};
+use crate::types::relocation::{Progress, Relocation};
 
 /// Maximum length of a value of the first entry that the node keeps for comparison with later entries. Longer
 /// values are seldom repeated, and would stay in memory after their entry is deleted.
@@ -29,7 +30,7 @@ const NEAR_MS: u64 = u32::MAX as u64;
 const ID_BYTES_MAX: usize = 31;
 
 /// One or more consecutive entries.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Node {
     count: u32,
     /// Where the entries begin: after the node's fields.
@@ -315,5 +316,11 @@ impl Node {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Self>() + self.bytes.capacity()
+    }
+
+    /// Moves the entries to newly allocated memory.
+    pub(super) fn relocate(relocation: &mut Relocation, node: &mut Self) -> Progress {
+        relocation.vec(&mut node.bytes);
+        Ok(())
     }
 }

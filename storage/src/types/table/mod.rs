@@ -12,6 +12,7 @@
 use super::chunked_vec::ChunkedVec;
 use super::key_hash::{CURSOR_BITS, hash_of, scan_position};
 use super::prefetch::prefetch;
+use super::relocation::{Progress, Relocation};
 use super::segment_table::SegmentTable;
 
 /// Maximum number of elements in a segment before it splits, and so the most that one insertion moves. A
@@ -85,6 +86,20 @@ struct Many<T> {
     length: usize,
     /// Memory of the segments' tables in bytes, without what the elements own.
     bytes: usize,
+}
+
+/// A placeholder without segments, which is not a valid table.
+impl<T> Default for Many<T> {
+    fn default() -> Self {
+        Self {
+            directory: Vec::new(),
+            depth: 0,
+            segments: ChunkedVec::default(),
+            deepest: 0,
+            length: 0,
+            bytes: 0,
+        }
+    }
 }
 
 impl<T> Default for Table<T> {
@@ -312,6 +327,25 @@ impl<T> Table<T> {
             cursor = next;
             if shown >= count.max(1) {
                 return cursor;
+            }
+        }
+    }
+
+    /// Moves what the elements own with `visit`, and the table, to newly allocated memory. `visit` must not
+    /// change an element's key.
+    pub(crate) fn relocate(
+        &mut self,
+        relocation: &mut Relocation,
+        mut visit: impl FnMut(&mut Relocation, &mut T),
+    ) -> Progress {
+        match &mut self.0 {
+            Form::One(elements) => elements.relocate(relocation, visit),
+            Form::Many(many) => {
+                many.segments
+                    .relocate(relocation, |it, segment| segment.elements.relocate(it, &mut visit))?;
+                relocation.vec(&mut many.directory);
+                relocation.boxed(many);
+                Ok(())
             }
         }
     }
