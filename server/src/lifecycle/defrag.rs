@@ -9,7 +9,7 @@ use holdfast_storage::slots::DefragPass;
 use holdfast_storage::types::relocation::{Paused, Progress, Relocation};
 
 use crate::node::Node;
-use crate::platform;
+use crate::platform::{self, huge_pages};
 
 /// Time between two measurements of the resident memory, while the data change.
 const LOOK_MS: u64 = 500;
@@ -102,6 +102,9 @@ impl Defrag {
             // The allocator keeps freed memory for a while. Purging releases that memory without a pass.
             heap::purge();
             self.pass = self.waste_for_a_pass(node).map(Pass::new);
+            if self.pass.is_some() {
+                huge_pages::forbid_because_of_fragmentation();
+            }
         }
         node.stats.is_defragmenting.store(self.pass.is_some(), Relaxed);
     }

@@ -3,6 +3,7 @@
 //! MB they save 6 % per GET or SET.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use holdfast_storage::platform::threads;
@@ -11,6 +12,17 @@ use holdfast_storage::types::limits::MAXMEMORY;
 use crate::platform;
 
 const LARGE_BYTES: u64 = 256 << 20;
+
+static IS_FRAGMENTED: AtomicBool = AtomicBool::new(false);
+
+/// Forbids new huge pages for the rest of the process's life. The kernel forms a huge page from any range in
+/// which a single page is in use, so it would take back the memory that defragmentation returns.
+pub fn forbid_because_of_fragmentation() {
+    IS_FRAGMENTED.store(true, Relaxed);
+    if let Err(error) = platform::allow_huge_pages(false) {
+        tracing::debug!(%error, "could not turn transparent huge pages off for this process");
+    }
+}
 
 /// Forbids huge pages until the process is large. A separate thread watches the process's size, because most
 /// nodes become large while they load their data.
@@ -27,7 +39,7 @@ pub fn forbid_while_small() -> io::Result<()> {
         {
             threads::sleep(Duration::from_secs(1));
         }
-        if let Err(error) = platform::allow_huge_pages(true) {
+        if let Err(error) = platform::allow_huge_pages(!IS_FRAGMENTED.load(Relaxed)) {
             tracing::info!(%error, "could not turn transparent huge pages back on for this process");
         }
     };

@@ -162,8 +162,7 @@ fn matches_in_index(client: &mut Client) -> i64 {
 
 #[test]
 fn a_master_and_its_replica_give_back_the_memory_that_values_of_any_type_pin() {
-    // With this `maxmemory` the nodes use no huge pages, which would blur the resident memory.
-    let options = ["--activedefrag", "no", "--maxmemory", "256mb"];
+    let options = ["--activedefrag", "no"];
     let set = ReplicaSet::formed_with_witness(crate::suite("defragmentation"), "short", &options);
     let (mut client, members) = (set.client(set.wait_until_settled()), &set.nodes[..2]);
     client.run_all(&[CREATE_INDEX]);
@@ -180,6 +179,8 @@ fn a_master_and_its_replica_give_back_the_memory_that_values_of_any_type_pin() {
             let left_kib = node.resident_kib().saturating_sub(empty_kib);
             (left_kib > pinned_kib / 3 * 2).then(|| format!("{left_kib} of {pinned_kib} KiB are left"))
         });
+        let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
+        assert!(!status.contains("THP_enabled:\t1"), "new huge pages would take the memory back");
     }
     assert_eq!([set.digest(0), set.digest(1)], [digest.as_str(); 2]);
     assert_eq!(matches_in_index(&mut client), round.count.div_ceil(10) as i64);

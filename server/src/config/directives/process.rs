@@ -70,7 +70,7 @@ directives! {
         .not_needed("systemd's OOMScoreAdjust= sets it"),
     row("oom-score-adj-values", ValueKind::Words, "0 200 800")
         .not_needed("systemd's OOMScoreAdjust= sets it"),
-    flag("disable-thp", "yes").fixed().not_needed("holdfast never forks; it uses huge pages once its memory reaches 256 MB"),
+    flag("disable-thp", "yes").fixed().not_needed("holdfast never forks; it uses huge pages once its memory reaches 256 MB, until it first has to defragment"),
     text("ignore-warnings", "").not_needed("there are no start-up warnings to ignore"),
     /// Rounds of background work per second.
     hz: u64 = integer("hz", 0, i32::MAX as i64, "10")
