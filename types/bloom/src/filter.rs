@@ -243,8 +243,6 @@ impl ExtensionType for Filter {
         if item.len() > BLOCK_BYTES { Err(Invalid) } else { self.load_blocks(item) }
     }
 
-    /// Blocks that are still all zeros count in full, so that filling a layer never needs more memory than
-    /// was granted when the layer was added.
     fn relocate_item(&mut self, index: usize) -> usize {
         if index > 0 {
             return self.bits.relocate_block(index - 1);
@@ -254,6 +252,8 @@ impl ExtensionType for Filter {
         size_of_val(&self.layers[..])
     }
 
+    /// Blocks that are still all zeros count in full, so that filling a layer never needs more memory than
+    /// was granted when the layer was added.
     fn memory_bytes(&self) -> usize {
         memory_of(self.layers.len(), self.bits.bytes())
     }
