@@ -74,8 +74,8 @@ impl Redis {
 
 /// Commands of Redis 7.0 that have other arguments or flags in the versions that holdfast follows.
 const CHANGED_AFTER_7_0: &str = "acl|log bitcount bitop blmove blpop brpop brpoplpush bzpopmax bzpopmin client|kill \
-    client|list geosearch geosearchstore hscan set wait xadd xreadgroup xtrim zinter zinterstore zrank zrevrank zscan \
-    zunion zunionstore";
+    client|list geosearch geosearchstore hscan set shutdown wait xadd xreadgroup xtrim zinter zinterstore zrank \
+    zrevrank zscan zunion zunionstore";
 
 /// Whether redis-server 7.0 does not have the command, or has it with other arguments.
 fn is_newer(spec: &CommandSpec) -> bool {
