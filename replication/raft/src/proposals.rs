@@ -100,7 +100,7 @@ async fn attempt(run: &Run, change: &LoggedChange) -> Attempt {
     if leader == run.identity.node {
         return match run.write(change.clone()).await {
             WriteOutcome::Done(outcome, index) => Attempt::Done(outcome, index),
-            // This node has given up the lead, and its successor may be unable to connect to it and say so.
+            // This node has stepped down. The new leader may be unable to connect to it and tell it so.
             WriteOutcome::NotLeader if !run.leader_watch.may_lead() => ask_voters(run, change, None).await,
             WriteOutcome::NotLeader | WriteOutcome::Void => Attempt::Again,
             WriteOutcome::Unknown(why) => Attempt::Unknown(why),

@@ -16,7 +16,7 @@ const LARGE_BYTES: u64 = 256 << 20;
 static IS_FRAGMENTED: AtomicBool = AtomicBool::new(false);
 
 /// Forbids new huge pages for the rest of the process's life. The kernel forms a huge page from any range in
-/// which a single page is in use, so it would take back the memory that defragmentation returns.
+/// which a single page is in use, so it would fill the memory again that defragmentation has freed.
 pub fn forbid_because_of_fragmentation() {
     IS_FRAGMENTED.store(true, Relaxed);
     if let Err(error) = platform::allow_huge_pages(false) {

@@ -1,5 +1,5 @@
 //! An array of bits in shared blocks. A clone shares all blocks, and setting a bit copies at most one block
-//! and one group of pointers. So neither costs by the size of the array.
+//! and one group of pointers. So both stay cheap even for a large array.
 
 use std::sync::Arc;
 

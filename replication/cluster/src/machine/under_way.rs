@@ -178,7 +178,7 @@ pub struct NewConnections {
     pub reports_due_ms: u64,
     /// A voter on another machine reports that its new connections fail.
     pub do_fail_elsewhere: bool,
-    /// New connections fail only on this node's machine, so the node gives up its roles.
+    /// New connections fail only on this node's machine, so the node steps down.
     pub is_to_blame: bool,
     /// Until this time, the node sends no gossip.
     pub silent_until_ms: Option<u64>,
