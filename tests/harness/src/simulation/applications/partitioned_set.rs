@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::super::caller::{Caller, Progress, Sent, is_refusal, now};
+use super::super::trace::note;
 use super::Verdict;
 use crate::client::Reply;
 use crate::history::{self, Answer, Call, Deliveries, Outcome, Recorder, value};
@@ -149,23 +150,20 @@ impl PartitionedSet {
     pub async fn judge(self: Rc<Self>, mut caller: Caller) -> Verdict {
         let (names, mut complaints) = (self.names.borrow().clone(), self.complaints.borrow().clone());
         let (Some(one), Some(other)) = (names.first(), names.last()) else { return (complaints, 0) };
-        // A change that its client has given up may still be under way.
+        // A change that its client has given up may still be under way, and can arrive seconds later on a
+        // connection that was held up. So the count and the ranks are compared only with a list that is the
+        // same before and after them. Each list is checked by itself, too, so a change needs an explanation.
         sleep(Duration::from_secs(1)).await;
-        let all = texts(&caller.call_until_answered(one, &["ZRANGE", one, "0", "-1"]).await);
-        let count = caller.call_until_answered(other, &["ZCARD", other]).await;
-        if !are_all(&all) || count != Reply::Integer(all.len() as i64) {
-            complaints.push(format!("there are {count} members, and these are shown: {all:?}"));
-        }
-        for (rank, member) in all.iter().enumerate() {
-            let up = caller.call_until_answered(one, &["ZRANK", one, member]).await;
-            let down = caller.call_until_answered(other, &["ZREVRANK", other, member]).await;
-            let expected = [rank, all.len() - 1 - rank].map(|rank| Reply::Integer(rank as i64));
-            if up != expected[0] || down != expected[1] {
-                complaints.push(format!(
-                    "{member} is at {rank} of {}, and has the ranks {up} and {down}",
-                    all.len()
-                ));
+        let mut before = self.list_members(one, &mut caller, &mut complaints).await;
+        loop {
+            let differences = compare_ranks(&before, [one, other], &mut caller).await;
+            let after = self.list_members(one, &mut caller, &mut complaints).await;
+            if after == before {
+                complaints.extend(differences);
+                break;
             }
+            note(format_args!("a late change has turned {before:?} into {after:?}"));
+            before = after;
         }
         for number in 0..REGISTERS {
             let register = register(number);
@@ -178,11 +176,61 @@ impl PartitionedSet {
         if !verdict.is_linearizable() {
             complaints.push(verdict.to_string());
         }
-        let left = all.iter().filter_map(|member| member.strip_prefix("job")?.parse().ok());
-        let jobs = self.jobs.borrow();
-        complaints.extend(jobs.judge(&left.collect::<Vec<u64>>(), &[]));
-        (complaints, self.registers.len() + jobs.count())
+        (complaints, self.registers.len() + self.jobs.borrow().count())
     }
+
+    /// Returns all members with their scores, in order. Checks the fixed members and the jobs among them, and
+    /// records the list as one read of each register.
+    async fn list_members(
+        &self,
+        name: &Arc<str>,
+        caller: &mut Caller,
+        complaints: &mut Vec<String>,
+    ) -> Vec<(String, String)> {
+        let begin =
+            |register: Arc<str>| (self.registers.begin(u32::MAX, &register, Call::Get, now()), register);
+        let reads: Vec<_> = (0..REGISTERS).map(register).map(begin).collect();
+        let reply = caller.call_until_answered(name, &["ZRANGE", name, "0", "-1", "WITHSCORES"]).await;
+        let scored: Vec<(String, String)> =
+            texts(&reply).as_chunks().0.iter().cloned().map(Into::into).collect();
+        for (token, register) in reads {
+            let score = scored
+                .iter()
+                .find(|(member, _)| **member == *register)
+                .map(|(_, score)| value(score.clone()));
+            self.registers.answered(token, Answer::Value(score), now());
+        }
+        let members: Vec<String> = scored.iter().map(|(member, _)| member.clone()).collect();
+        if !are_all(&members) {
+            complaints.push(format!("these members are shown: {members:?}"));
+        }
+        let left = members.iter().filter_map(|member| member.strip_prefix("job")?.parse().ok());
+        complaints.extend(self.jobs.borrow().judge(&left.collect::<Vec<u64>>(), &[]));
+        scored
+    }
+}
+
+/// Asks two names of the set for its count and its ranks. Returns each difference from the list `all`.
+async fn compare_ranks(
+    all: &[(String, String)],
+    [one, other]: [&Arc<str>; 2],
+    caller: &mut Caller,
+) -> Vec<String> {
+    let mut differences = Vec::new();
+    let count = caller.call_until_answered(other, &["ZCARD", other]).await;
+    if count != Reply::Integer(all.len() as i64) {
+        differences.push(format!("there are {count} members, and these are shown: {all:?}"));
+    }
+    for (rank, (member, _)) in all.iter().enumerate() {
+        let up = caller.call_until_answered(one, &["ZRANK", one, member]).await;
+        let down = caller.call_until_answered(other, &["ZREVRANK", other, member]).await;
+        let expected = [rank, all.len() - 1 - rank].map(|rank| Reply::Integer(rank as i64));
+        if up != expected[0] || down != expected[1] {
+            differences
+                .push(format!("{member} is at {rank} of {}, and has the ranks {up} and {down}", all.len()));
+        }
+    }
+    differences
 }
 
 struct Client {
