@@ -35,6 +35,7 @@ pub async fn run(node: Arc<Node>, mut offers: UnboundedReceiver<Offer>, is_spare
         scratch,
         input: RefCell::default(),
         late_replies: Cell::new(0),
+        bulk_queue: tokio::sync::Mutex::default(),
         rounds: RefCell::default(),
     });
     let local = LocalSet::new();

@@ -90,6 +90,9 @@ pub struct Worker {
     pub late_replies: Cell<usize>,
     /// The worker's recent long turns, for which its other connections have waited.
     pub rounds: RefCell<Rounds>,
+    /// The connections whose bulk writes wait for the replicas. The first of them holds this lock, and the
+    /// others get it in the order of their arrival.
+    pub bulk_queue: tokio::sync::Mutex<()>,
 }
 
 #[cfg(test)]

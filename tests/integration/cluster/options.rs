@@ -142,6 +142,49 @@ fn a_pipeline_is_held_back_while_its_replica_stands_still_and_other_clients_are_
 }
 
 #[test]
+fn large_writes_of_many_connections_wait_for_the_replica_and_a_small_write_overtakes_them() {
+    const CONNECTIONS: usize = 20;
+    const VALUE_BYTES: usize = 400_000;
+    let cluster = ClusterUnderTest::formed(SUITE, "bulk_queue", &[]);
+    let master = cluster.master_of_slot(0, 0);
+    let replica = cluster.replica_of(master, master);
+    let tag = cluster.key_served_by(master, "bulk");
+    cluster.wait_caught_up(master, replica);
+    let wait_for_keys = |what: &str, count: i64| {
+        let keys = || cluster.ask(master, &["DBSIZE"]).integer();
+        cluster.wait_until(what, TIMEOUT, || (keys() < count).then(String::new));
+        assert_eq!(keys(), count, "{what}");
+    };
+    cluster.pause(replica);
+    let value = "x".repeat(VALUE_BYTES);
+    let write = |number: usize| {
+        let (mut client, key) = (cluster.client(master), format!("{{{tag}}}:{number}"));
+        let script = ["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "1", &key, &value];
+        let set = ["SET", &key, &value];
+        client.send(if number.is_multiple_of(2) { &set } else { &script }).unwrap();
+        client
+    };
+    let mut writers: Vec<_> = (0..CONNECTIONS).map(write).collect();
+    // The backlog may have 1 MiB, and each worker can exceed that by one write.
+    let ran = || cluster.ask(master, &["DBSIZE"]).integer();
+    cluster.wait_until("a backlog", TIMEOUT, || (ran() < 3).then(String::new));
+    assert_held(&mut writers[0], "the replica does not have it");
+    let admitted = ran();
+    assert!(admitted <= 10, "{admitted} large writes are uncommitted");
+
+    let mut other = cluster.client(master);
+    other.send(&["SET", &format!("{{{tag}}}:small"), "value"]).unwrap();
+    wait_for_keys("the small write runs", admitted + 1);
+    assert_eq!(cluster.ask(master, &["ECHO", &value]).text(), value, "a large request that writes nothing");
+    drop(write(CONNECTIONS));
+    wait_for_keys("the write of a client that has left is not delayed", admitted + 2);
+
+    cluster.resume(replica);
+    writers.push(other);
+    writers.iter_mut().for_each(|writer| assert!(writer.read().unwrap().is_ok()));
+}
+
+#[test]
 fn a_new_master_holds_writes_until_its_healthy_replica_follows() {
     let cluster = ClusterUnderTest::formed(SUITE, "expected_replicas", &["--min-replicas-to-write", "1"]);
     let first = cluster.master_of_slot(0, 0);

@@ -13,8 +13,7 @@ use super::{Replicas, ReplicationRole, State};
 impl Replicas {
     /// Whether a client must wait before it runs another request. `awaited` is the log position that the
     /// client's earlier request is waiting for. Once that request is committed, the client may always
-    /// continue. So a client that sends one request at a time never waits here, and no bulk load can starve
-    /// it.
+    /// continue, so no other client can starve it.
     pub fn must_pipeline_wait(&self, awaited: Lsn) -> bool {
         let positions = self.store.log().positions();
         let committed = positions.committed_lsn();

@@ -1,17 +1,91 @@
-//! Slows a pipelining client down to the rate that the replicas can handle.
+//! Slows bulk loads down to the rate that the replicas can handle. Two rules apply while the backlog of
+//! uncommitted log is above its limit:
 //!
-//! The socket of such a client is not read while the client waits, so TCP slows the client down, too. Reading
+//! * A client with an uncommitted request runs no further request. This holds back one pipelining client.
+//! * *Bulk writes*, which are large values or long pipelines, wait in a queue and run one client at a time.
+//!   Without the queue, each connection of a large pool could add one bulk write to the backlog.
+//!
+//! The socket of a waiting client is not read, or only a little, so TCP slows the client down, too. Reading
 //! ahead would fill `client-query-buffer-limit` during a long bulk load. This cannot deadlock, because the
 //! wait ends when the log is committed, whether or not the client reads its replies.
 
 use std::io;
+use std::pin::pin;
 
-use super::Connection;
+use holdfast_ids::Lsn;
+use holdfast_protocol::command_table::{CommandId, Flag};
+use holdfast_protocol::resp::Arguments;
+
+use super::{Connection, SHARED_BYTES};
+use crate::call::dispatch::handler;
+use crate::net::worker::Worker;
 use crate::platform;
 
 /// The minimum and maximum time between two checks of the backlog, in ms. Within these bounds, the pause is a
 /// tenth of the time waited so far.
 const CHECK_AGAIN_MS: (u64, u64) = (1, 50);
+/// A write is a bulk write if it does not end within this many bytes of the input that a client runs at once.
+const ORDINARY_BYTES_MAX: usize = 8 << 10;
+
+/// Whether a connection's next bulk writes have waited in the queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BulkWrites {
+    /// They have to wait if the backlog is above its limit.
+    NotAdmitted,
+    /// They have waited, and run in the next turn whatever the backlog is.
+    Admitted,
+}
+
+impl BulkWrites {
+    /// How many of a connection's `input_bytes` may run now. A write that ends after them has to wait in the
+    /// queue.
+    #[inline]
+    pub(super) fn allowed_bytes(self, worker: &Worker, input_bytes: usize) -> usize {
+        let must_queue =
+            input_bytes > ORDINARY_BYTES_MAX && self == Self::NotAdmitted && is_queue_needed(worker);
+        if must_queue { ORDINARY_BYTES_MAX } else { usize::MAX }
+    }
+}
+
+/// Whether a bulk write that arrives now has to wait. It may not overtake those that wait already.
+#[inline(never)]
+fn is_queue_needed(worker: &Worker) -> bool {
+    worker.node.cluster.is_some()
+        && (worker.bulk_queue.try_lock().is_err() || is_backlog_too_long(worker, Lsn(u64::MAX)))
+}
+
+/// Whether the backlog is above its limit, and the log is not yet committed up to `awaited`.
+fn is_backlog_too_long(worker: &Worker, awaited: Lsn) -> bool {
+    // A node that may have lost its shard has a backlog that may never be committed. Its clients must get
+    // their errors and redirections.
+    worker.node.cluster.as_ref().is_some_and(|cluster| {
+        !cluster.is_replica()
+            && cluster.has_lease()
+            && cluster.must_pipeline_wait(awaited.min(worker.node.store.log().end().lsn))
+    })
+}
+
+/// Whether this request can add to the log.
+#[cold]
+pub(super) fn may_write(request: Arguments<'_>) -> bool {
+    let Some(id) = request.first().and_then(|name| CommandId::lookup(name)) else { return false };
+    id.spec_for(request).has(Flag::Write) || handler(id).runs_writing_script()
+}
+
+/// Waits until all earlier bulk writes of this worker have run, and the backlog has room. Small writes alone
+/// can keep the backlog above its limit, so the wait also ends when the present backlog has been committed.
+async fn wait_for_admission(worker: &Worker) {
+    let _first_in_queue = worker.bulk_queue.lock().await;
+    let (end, began_ms) = (worker.node.store.log().end().lsn, platform::monotonic_ms());
+    while is_backlog_too_long(worker, end) {
+        sleep_between_checks(began_ms).await;
+    }
+}
+
+async fn sleep_between_checks(began_ms: u64) {
+    let waited_ms = platform::monotonic_ms() - began_ms;
+    platform::sleep_ms((waited_ms / 10).clamp(CHECK_AGAIN_MS.0, CHECK_AGAIN_MS.1)).await;
+}
 
 impl Connection {
     /// Whether the client must pause: it has a request that is not committed yet, and the replicas are too
@@ -37,9 +111,32 @@ impl Connection {
         self.submit();
         let began_ms = platform::monotonic_ms();
         while self.is_ahead_of_replicas() {
-            let waited_ms = platform::monotonic_ms() - began_ms;
-            platform::sleep_ms((waited_ms / 10).clamp(CHECK_AGAIN_MS.0, CHECK_AGAIN_MS.1)).await;
+            sleep_between_checks(began_ms).await;
             self.check_connected()?;
+        }
+        Ok(())
+    }
+
+    /// Waits in the queue with a bulk write of `request_bytes`. The caller must then run the write without
+    /// waiting for anything else, so that the next client in the queue sees the longer backlog.
+    ///
+    /// A client that closes its side leaves the queue, and its write runs at once. Such a client may have
+    /// given up and reconnected, and its old write must not overwrite the newer ones much later.
+    ///
+    /// # Errors
+    /// When the client was killed, or nothing can be sent to it any more.
+    pub(super) async fn wait_in_bulk_queue(&mut self, request_bytes: usize) -> io::Result<()> {
+        let worker = self.worker.clone();
+        let mut admission = pin!(wait_for_admission(&worker));
+        let unread_max = request_bytes + SHARED_BYTES;
+        while !self.input_is_over {
+            let reads_ahead = self.unread.len() < unread_max;
+            tokio::select! {
+                biased;
+                () = &mut admission => break,
+                happened = self.next_while_waiting(), if reads_ahead => happened?,
+                () = platform::sleep_ms(CHECK_AGAIN_MS.1), if !reads_ahead => self.check_connected()?,
+            }
         }
         Ok(())
     }

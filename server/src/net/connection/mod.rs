@@ -4,7 +4,7 @@
 //! A connection that waits (for its output to be sent, for replicas, for the end of a pause) notices when its
 //! client disconnects. Its unsent output is bounded: above a limit no more of its commands are run. Its input
 //! is still read then, up to `client-query-buffer-limit`, because many clients send a whole pipeline before
-//! they read the first reply. Reading stops only for a client that is ahead of the replicas
+//! they read the first reply. Reading stops only for a bulk load that is ahead of the replicas
 //! (`back_pressure.rs`).
 
 use std::future::poll_fn;
@@ -37,7 +37,7 @@ mod unread;
 mod turn;
 /// Waits, and notices when the client disconnects.
 mod waiting;
-/// Slows a pipelining client down to what the replicas can take.
+/// Slows bulk loads down to what the replicas can take.
 mod back_pressure;
 /// A blocked request, until its reply is on its way.
 mod blocked;
@@ -48,6 +48,7 @@ mod observations;
 /// A session that moves between the members of a replica set.
 mod moving;
 
+use back_pressure::BulkWrites;
 use unread::Unread;
 
 /// How many bytes of buffer space each read gets while an incomplete request is buffered. The value is
@@ -301,11 +302,13 @@ impl Connection {
     /// that must wait.
     async fn run_unread(&mut self) -> io::Result<Then> {
         let mut first_retry_ms = None;
+        let mut bulk_writes = BulkWrites::NotAdmitted;
         loop {
-            if self.is_ahead_of_replicas() {
+            if bulk_writes == BulkWrites::NotAdmitted && self.is_ahead_of_replicas() {
                 Box::pin(self.wait_for_replicas()).await?;
             }
-            let reason = self.run_requests();
+            let reason = self.run_requests(bulk_writes);
+            bulk_writes = BulkWrites::NotAdmitted;
             self.widen_after_login();
             self.submit();
             match reason {
@@ -321,6 +324,10 @@ impl Connection {
                 // The worker's other clients go first, and the reply gate writes the log and sends the
                 // replies.
                 StopReason::EndOfTurn => tokio::task::yield_now().await,
+                StopReason::BulkWrite(length) => {
+                    Box::pin(self.wait_in_bulk_queue(length)).await?;
+                    bulk_writes = BulkWrites::Admitted;
+                }
                 StopReason::OwnMessage => {
                     self.outlet.output.borrow_mut().awaits_own_message = false;
                     self.worker.node.channels.deliver();
@@ -534,6 +541,8 @@ enum StopReason {
     Close,
     /// The connection has used up its turn: the worker's other clients are served first.
     EndOfTurn,
+    /// The next request, of this length in bytes, has to wait in the queue of bulk writes.
+    BulkWrite(usize),
     /// No more requests are run until some output has been sent.
     OutputIsFull,
     /// The client has just published a message on a channel to which it is subscribed itself. The client must

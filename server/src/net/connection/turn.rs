@@ -6,6 +6,7 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::{Batch, ReplyWriter};
 use holdfast_storage::slots::prefetch_batch::{MemberArgs, Members, prefetch_members};
 
+use super::back_pressure::{BulkWrites, may_write};
 use super::{Connection, SHARED_BYTES, StopReason, output_max};
 use crate::client::client_memory;
 use crate::client::message_queue::must_pause;
@@ -13,7 +14,7 @@ use crate::net::worker::Worker;
 use crate::request::{Outcome, RunScratch};
 
 impl Connection {
-    pub(super) fn run_requests(&mut self) -> StopReason {
+    pub(super) fn run_requests(&mut self, bulk_writes: BulkWrites) -> StopReason {
         let mut output = self.outlet.output.borrow_mut();
         let mut scratch = self.worker.scratch.borrow_mut();
         let mut shared = self.worker.input.borrow_mut();
@@ -39,6 +40,7 @@ impl Connection {
         output.begin_turn(self.worker.node.store.log().positions().written_lsn());
         let mut limits = scratch.request_limits(&self.session);
         let mut output_max = output_max(&self.session, scratch.config());
+        let allowed_bytes = bulk_writes.allowed_bytes(&self.worker, bytes.len());
         let mut consumed = 0;
         let mut batch = Batch::default();
         let reason = loop {
@@ -77,6 +79,9 @@ impl Connection {
                     }
                 },
             };
+            if consumed + length > allowed_bytes && may_write(arguments) {
+                break StopReason::BulkWrite(length);
+            }
             let outcome = crate::request::run_request(
                 &self.worker.node,
                 &mut self.session,

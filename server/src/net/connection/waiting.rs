@@ -144,7 +144,7 @@ impl Connection {
     ///
     /// # Errors
     /// When the client has disconnected or sends too much.
-    async fn next_while_waiting(&mut self) -> io::Result<()> {
+    pub(super) async fn next_while_waiting(&mut self) -> io::Result<()> {
         let is_blocked = self.outlet.output.borrow().is_blocked;
         // The waiting request may be the login, so the input after it must not be treated as that of an
         // unauthenticated client. That input stays in the socket for now. `login-timeout` ends the wait at
