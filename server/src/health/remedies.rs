@@ -40,7 +40,7 @@ pub(super) fn for_state(node: &Node, nodes: &[Node]) -> Option<(String, String)>
         }
         NodeState::NoReport(Silence::CutOff, _) | NodeState::UnheardByVoters => CHECK_NETWORK,
         NodeState::NoReport(_, _) if node.is_late => {
-            "the node is not marked as failed, so it may only be slow, or paused by CLIENT PAUSE ALL: check its process, disk and network (docs/operations/runbook/slow.md). If it is down, start it"
+            "the node is not marked as failed, so it may only be slow, paused by CLIENT PAUSE ALL, or at its limit of clients (maxclients): check its process, disk and network (docs/operations/runbook/slow.md). If it is down, start it"
         }
         NodeState::NoReport(_, _) => "start the node; if its disk or machine is lost, replace it",
         NodeState::Hangs => {
