@@ -324,6 +324,22 @@ fn a_bad_query_gets_an_error_whatever_its_bytes_are() {
 }
 
 #[test]
+fn a_query_has_a_limited_number_of_parts() {
+    let schema = schema();
+    let tags = |count: usize| format!("@t:{{{}a}}", "a|".repeat(count));
+    for (dialect, query) in [
+        ("1", "-1".repeat(70_000)),
+        ("2", "~~~~~~~~~x ".repeat(21_000)),
+        ("2", format!("\"{}\"", "x ".repeat(200_000))),
+        ("2", tags(200_000)),
+    ] {
+        let parsed = parse(&schema, dialect, query.as_bytes());
+        assert!(parsed.is_err_and(|error| error.contains("at most 200000 words")), "{query:.20}");
+    }
+    assert!(parse(&schema, "2", tags(100_000).as_bytes()).is_ok());
+}
+
+#[test]
 fn work_that_was_paid_in_advance_still_ends_at_the_deadline() {
     let work = Work::new(Limit::Usual, 0).until(Some(crate::Deadline::after_ms(0)));
     assert!(work.afford(10, 100).is_ok(), "a small search does not read the clock");

@@ -15,7 +15,7 @@ use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::number::{parse_f64, parse_i64};
 
 use super::evaluate::{Limit, Work};
-use super::syntax::{Condition, Pattern, Probe, Query, Scorer, Words};
+use super::syntax::{Condition, PartCount, Pattern, Probe, Query, Scorer, Words};
 use super::tokens::{Tokens, unescaped};
 use crate::deadline::Deadline;
 use crate::document::normal_tag;
@@ -136,6 +136,7 @@ impl<'a> Settings<'a> {
             distances: Vec::new(),
             depth: 0,
             bytes: 0,
+            parts: PartCount::default(),
             work: self.start_work(),
         };
         parser.count(self.text_fields.len() * schema.fields.len())?;
@@ -189,6 +190,7 @@ struct Parser<'p, 'a> {
     distances: Vec<(Vec<u8>, Rc<Probe>)>,
     depth: usize,
     bytes: usize,
+    parts: PartCount,
     work: Work<'a>,
 }
 
@@ -302,6 +304,7 @@ impl<'a> Parser<'_, 'a> {
     /// Parses a condition with an optional `-` or `~` in front. Every nested condition is parsed through this
     /// function, so the depth limit is checked here.
     fn signed(&mut self) -> Parsed {
+        self.parts.add(1)?;
         self.depth += 1;
         let parsed = if self.depth > DEPTH_MAX {
             return Err(self.syntax("the query is nested too deep"));
@@ -384,6 +387,7 @@ impl<'a> Parser<'_, 'a> {
             && self.has_more()
             && (is_in_word(self.tokens.0[0]) || self.tokens.is_at_negative_number())
         {
+            self.parts.add(1)?;
             parts.extend(self.word()?);
         }
         Ok(joined(parts, Condition::All))
@@ -418,7 +422,9 @@ impl<'a> Parser<'_, 'a> {
             }
             return Ok(self.text(Words::One(Pattern::Exact([].into()))));
         }
-        let phrase = Vec::from_iter(words(text).filter(|word| !self.schema.stopwords.has(word)));
+        let schema = self.schema;
+        let kept = words(text).filter(|word| !schema.stopwords.has(word));
+        let phrase = kept.map(|word| self.parts.add(1).map(|()| word)).collect::<Result<Vec<_>, _>>()?;
         Ok(match &phrase[..] {
             [] => None,
             [word] => self.text(Words::One(Pattern::Exact(word.as_bytes().into()))),
@@ -458,6 +464,7 @@ impl<'a> Parser<'_, 'a> {
             None
         } else if is_negative {
             // The sign is part of a stored word only if the text escapes it, so both forms match.
+            self.parts.add(2)?;
             let forms = [[b"-", &word[..]].concat().into(), word];
             let conditions = forms.map(|form| self.text(Words::One(with_stars(form, before, after))));
             Some(Condition::Any(conditions.into_iter().flatten().collect()))
@@ -536,6 +543,7 @@ impl<'a> Parser<'_, 'a> {
         let field = self.of_kind(field, "TAG")?;
         let mut any = Vec::new();
         loop {
+            self.parts.add(1)?;
             self.work.afford(1, WORD_STEPS)?;
             let start = self.tokens.0;
             let before = self.tokens.takes("*");

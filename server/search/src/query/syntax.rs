@@ -5,8 +5,30 @@ use std::ops::Bound;
 use std::rc::Rc;
 
 use holdfast_commands::geo::GeoPosition;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 
 use crate::vector::Vector;
+
+/// The maximum number of words, tags and operators in a query. A limit on the size of the query is not
+/// enough, because a parsed word of one letter takes about 100 bytes.
+const PARTS_MAX: usize = 200_000;
+
+/// Counts the parts of a query while it is parsed.
+#[derive(Default)]
+pub(super) struct PartCount(usize);
+
+impl PartCount {
+    /// Counts `parts` more parts. Fails if the query then has too many.
+    pub fn add(&mut self, parts: usize) -> CommandResult {
+        self.0 += parts;
+        if self.0 > PARTS_MAX {
+            return Err(CommandError::err(format_args!(
+                "a query may have at most {PARTS_MAX} words, tags and operators"
+            )));
+        }
+        Ok(())
+    }
+}
 
 pub(crate) struct Query {
     pub condition: Condition,
