@@ -26,6 +26,9 @@ fn functions_compute_what_they_compute_in_the_search_module() {
     let cases = "
         abs(-2)+ceil(0.5)+floor(1.5)+sqrt(16)+log2(8)+log(exp(1)) => 12
         0.1+0.2 => 0.3
+        !@price==5 => 1
+        !@price>5 && !0 => 1
+        !0 && 0 => 0
         UPPER('straße') => STRASSE
         lower('ÄB') => äb
         strlen(@name) => 9

@@ -25,6 +25,8 @@ const PARAMETER_BYTES_MAX: usize = 64 << 10;
 /// The binary operators, from the lowest precedence to the highest.
 const OPERATORS: [&[&str]; 6] =
     [&["||"], &["&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"], &["^"]];
+/// The position of the comparisons in [`OPERATORS`].
+const COMPARISONS: usize = 2;
 
 /// `matched_terms()` returns at most this many terms, unless it is given another limit.
 const MATCHED_TERMS: f64 = 100.0;
@@ -204,7 +206,8 @@ impl<'a> Reader<'_, 'a> {
                 Some(b'(') => self
                     .binary(0)
                     .and_then(|inner| self.read(b')').map(|_| inner).ok_or_else(|| self.syntax())),
-                Some(b'!') => Ok(Expression::Not(self.operand()?.into())),
+                // As in the search module, `!@n == 5` negates the whole comparison.
+                Some(b'!') => Ok(Expression::Not(self.binary(COMPARISONS)?.into())),
                 Some(b'-') => Ok(Expression::Binary(
                     "-",
                     Box::new([Expression::Constant(Cell::Number(0.0)), self.operand()?]),
