@@ -189,6 +189,19 @@ fn no_field_can_be_loaded_after_the_rows_are_grouped() {
 }
 
 #[test]
+fn a_field_that_is_loaded_after_a_sort_keeps_its_capital_letters() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let dialogue = "
+        FT.CREATE i SCHEMA name TEXT SORTABLE
+        HSET a name Bob => 1
+        HSET b name ada => 1
+        FT.AGGREGATE i * SORTBY 2 @name ASC => = 2 name ada name bob
+        FT.AGGREGATE i * SORTBY 2 @name ASC LOAD 1 @name => = 2 name ada name Bob
+        FT.AGGREGATE i bob APPLY upper(@name) AS name LOAD 1 @name => = 1 name BOB";
+    check(&mut node.client(), dialogue);
+}
+
+#[test]
 fn cursors_leave_half_of_the_free_memory_to_writes() {
     let node = Node::temporary(SUITE.binary, &[]);
     let mut client = node.client();

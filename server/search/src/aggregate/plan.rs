@@ -275,6 +275,13 @@ impl<'a> Plan<'a> {
         if self.position(name).is_some() { Err(twice(name)) } else { self.load(name, source) }
     }
 
+    /// Whether the column was loaded with the sort key of a field, and no APPLY has replaced that value.
+    fn holds_sort_key(&self, column: usize) -> bool {
+        let is_sort_key = |source: &Source| matches!(source, Source::Property(Property::SortKey(_)));
+        self.loads.iter().any(|(own, source)| *own == column && is_sort_key(source))
+            && !self.steps.iter().any(|step| matches!(step, Step::Apply(_, own) if *own == column))
+    }
+
     /// Where the value with this name comes from. `is_loaded` says that LOAD has named it.
     fn source(&self, name: &[u8], is_loaded: bool) -> CommandResult<Source> {
         match self.score {
@@ -341,6 +348,11 @@ impl<'a> Plan<'a> {
                     let shown = list.alias()?.map_or(name, str::as_bytes);
                     match self.position(shown) {
                         None => _ = self.load(shown, self.source(name, true)?)?,
+                        // The earlier steps keep the lower-case sort key, but the reply leaves it out.
+                        Some(column) if shown == name && self.holds_sort_key(column) => {
+                            self.columns[column].name = None;
+                            self.load(shown, self.source(name, true)?)?;
+                        }
                         Some(column) if shown == name && self.loads.iter().any(|(own, _)| *own == column) => {
                         }
                         Some(_) => return Err(twice(shown)),
