@@ -269,6 +269,8 @@ pub struct SearchState {
     is_starting: AtomicBool,
     /// The slots' count of reloads when `is_starting` was last updated.
     seen_reloads: AtomicU64,
+    /// The memory of the indexes when [`Node::take_index_growth_bytes`] was last called.
+    seen_index_bytes: AtomicU64,
 }
 
 /// The state of the commands with which Redis's tools move slots and keys.
@@ -356,6 +358,7 @@ impl Node {
                 threads: tokio::sync::Semaphore::new(worker_count.max(1)),
                 is_starting: AtomicBool::new(true),
                 seen_reloads: AtomicU64::new(0),
+                seen_index_bytes: AtomicU64::new(0),
             },
             psync_replicas: PsyncReplicas::default(),
             archive: ArchiveState::default(),

@@ -317,6 +317,12 @@ impl Node {
     pub fn index_bytes(&self) -> u64 {
         self.search.indexes.memory_bytes()
     }
+
+    /// By how many bytes [`Self::index_bytes`] has grown since the previous call.
+    pub fn take_index_growth_bytes(&self) -> u64 {
+        let bytes = self.index_bytes();
+        bytes.saturating_sub(self.search.seen_index_bytes.swap(bytes, Relaxed))
+    }
 }
 
 #[cfg(all(test, not(feature = "simulation")))]

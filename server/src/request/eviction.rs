@@ -111,9 +111,12 @@ fn evict(
     rng: &mut fastrand::Rng,
 ) -> Room {
     let policy = config.maxmemory_policy;
+    // A write can add far more memory to search indexes than the size of its request. That amount is known
+    // only afterwards, so the next eviction frees it.
+    let owed_bytes = new_bytes.saturating_add(node.take_index_growth_bytes() as usize);
     let mut freed = 0;
     for evicted in 0..KEYS_PER_COMMAND_MAX {
-        let is_enough = evicted >= KEYS_PER_COMMAND && freed >= new_bytes;
+        let is_enough = evicted >= KEYS_PER_COMMAND && freed >= owed_bytes;
         // If the slots accept no commands, they belong to another master, or soon will. So evict nothing: the
         // command will wait, or will be refused for that reason.
         if is_enough || !node.is_over_memory(config) || !node.store.slots().are_open_to_commands() {
@@ -324,6 +327,23 @@ mod tests {
                 ["0", "1", "0"]
             );
         }
+    }
+
+    #[test]
+    fn eviction_frees_the_memory_that_earlier_writes_have_added_to_indexes() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        client.call("FT.CREATE index PREFIX 1 document SCHEMA tags TAG");
+        while test.node.tend_indexes(&mut Default::default(), 1000) {}
+        (0..1500).for_each(|key| drop(client.call(&format!("SET {key} {} EX 600", "x".repeat(1000)))));
+        let maxmemory = test.node.all_memory_bytes();
+        let config = Config { maxmemory, ..config_with(MaxmemoryPolicy::VolatileTtl) };
+        let tags = Vec::from_iter((0..5000).map(|tag| tag.to_string())).join(",");
+        client.call(&format!("HSET document tags {tags}"));
+        assert!(test.node.all_memory_bytes() > maxmemory + 500_000);
+        let mut rng = fastrand::Rng::with_seed(1);
+        assert_eq!(make_room(&test.node, &config, 0, &mut Scratch::default(), &mut rng), Room::Enough);
+        assert!(test.node.all_memory_bytes() < maxmemory + 200_000);
     }
 
     #[test]
