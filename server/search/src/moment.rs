@@ -329,7 +329,14 @@ impl SearchContext<'_, '_, '_> {
             // Clearing an index does not mark its documents as replaced, so `work` cannot have noticed that.
             let was_cleared = self.indexes.read_generation(schema, collection.generation, |_| ()).is_none();
             match result {
-                Ok(result) if !was_cleared => return Ok(result),
+                Ok(result) if !was_cleared => {
+                    // An aggregation may still work on its rows for seconds, but needs no keys for that. A
+                    // transaction, a script or a write stays alone until it ends.
+                    if attempt == Attempt::Alone && matches!(clock, Clock::Advancing(_)) {
+                        self.admit_others();
+                    }
+                    return Ok(result);
+                }
                 Err(Stop::Failed(error)) => return Err(error),
                 Ok(_) | Err(Stop::Changed) => self.call.reply.truncate_to(reply_start),
             }
@@ -344,6 +351,13 @@ impl SearchContext<'_, '_, '_> {
             before_excluding();
         }
         self.call.data.exclude_others();
+    }
+
+    fn admit_others(&mut self) {
+        self.call.data.admit_others();
+        if let Limit::Apart { after_excluding, .. } = self.limit {
+            after_excluding();
+        }
     }
 }
 

@@ -81,6 +81,7 @@ fn check_retries(query: &str, results: for<'m> fn(&Moment<'m>) -> Vec<&'m Docume
         if spent.len() < 3 { Err(Stop::Changed) } else { Ok(()) }
     });
     assert!(done.is_ok() && 3 * spent[1].max(spent[2]) < spent[0], "{spent:?}");
+    assert!(!context.call.data.holds_any(), "other commands run again after the third attempt");
 }
 
 #[test]

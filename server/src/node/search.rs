@@ -1,6 +1,6 @@
 //! The node's side of search: permissions, memory, and the time allotted to building indexes.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -205,8 +205,12 @@ impl Node {
         let mut bytes = Vec::new();
         let prefixes = RefCell::new(Vec::new());
         // Other commands then wait as they do for a long script, without blocking their threads.
-        let long_work = OnceCell::new();
-        let before_excluding = || _ = long_work.get_or_init(|| self.lua.scripts.begin_long_work());
+        let long_work = Cell::new(None);
+        let before_excluding = || long_work.set(Some(self.lua.scripts.begin_long_work()));
+        let after_excluding = || {
+            long_work.set(None);
+            self.lua.waiters.wake();
+        };
         let mut data = self.store.lock(&[], platform::wall_clock_ms(), &mut scratch);
         let bytes_max = match self.config.snapshot().client_output_buffer_limit.normal.hard_bytes {
             0 => usize::MAX,
@@ -223,7 +227,11 @@ impl Node {
             call,
             run,
             Caller::Client(client),
-            Limit::Apart { has_left: is_cancelled, before_excluding: &before_excluding },
+            Limit::Apart {
+                has_left: is_cancelled,
+                before_excluding: &before_excluding,
+                after_excluding: &after_excluding,
+            },
             &Cell::new(deadline),
             &|prefix, _| {
                 prefixes.borrow_mut().push(prefix.to_owned());

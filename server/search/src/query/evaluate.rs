@@ -41,6 +41,8 @@ pub enum Limit<'l> {
         has_left: &'l AtomicBool,
         /// Called before the search locks out all other commands.
         before_excluding: &'l dyn Fn(),
+        /// Called when the search has let the other commands run again.
+        after_excluding: &'l dyn Fn(),
     },
 }
 

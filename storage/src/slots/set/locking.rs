@@ -199,6 +199,14 @@ impl LockedSlots<'_> {
         self.multi_slot_lock = MultiSlotLock::Alone(Box::new((self.slots.stripes.close(), exclusive)));
     }
 
+    /// Ends [`Self::exclude_others`] early, for a command that has read all that it needs. Does nothing if
+    /// the command holds a slot.
+    pub fn admit_others(&mut self) {
+        if self.held.is_empty() && matches!(self.multi_slot_lock, MultiSlotLock::Alone(_)) {
+            self.multi_slot_lock = MultiSlotLock::None;
+        }
+    }
+
     /// Whether the command holds a slot, or has excluded other commands from all slots. If so, the command
     /// has read data, and its thread must not lock slots in any other way.
     #[inline]
