@@ -52,12 +52,25 @@ pub fn create(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     check_size(&definitions, arguments)?;
     let schema = Schema::parse(name, &arguments[2..])?;
     context.check_access(&schema, false)?;
-    check_memory(context, &schema, 0)?;
+    let dropped_bytes = dropped_bytes(context, &definitions);
+    check_memory(context, &schema, dropped_bytes)?;
     let words = as_json(&arguments[2..])?;
     context.call.data.note_changes_for_indexes();
     definitions.put(context.call.data, Part::Indexes, name, words)?;
     context.call.reply.ok();
     Ok(())
+}
+
+/// The memory of the indexes that the running transaction or script has dropped. That memory is freed only
+/// when the changes are committed.
+fn dropped_bytes(context: &SearchContext<'_, '_, '_>, definitions: &Definitions) -> u64 {
+    if !context.call.data.has_changes() {
+        return 0;
+    }
+    let kept: foldhash::HashSet<_> = definitions.entries(Part::Indexes).map(|(name, _)| name).collect();
+    let state = context.indexes.state.read();
+    let dropped = state.entries.iter().filter(|(name, _)| !kept.contains(name.as_str()));
+    dropped.map(|(_, entry)| entry.index.memory_bytes() as u64).sum()
 }
 
 fn as_json(words: &[&[u8]]) -> CommandResult<Text> {

@@ -267,6 +267,9 @@ fn an_index_that_has_fitted_into_memory_can_be_created_again() {
         check(&mut client, &format!("CONFIG SET maxmemory {limit}"));
         (0..10).for_each(|_| check(&mut client, &format!("FT.DROPINDEX index\n{create}")));
         check(&mut client, "FT.SEARCH index * LIMIT 0 0 => = 6000");
+        let transaction = format!("MULTI\nFT.DROPINDEX index => QUEUED\n{create} => QUEUED\nEXEC => = OK OK");
+        check(&mut client, &transaction);
+        check(&mut client, "FT.SEARCH index * LIMIT 0 0 => = 6000");
     }
 }
 
