@@ -12,7 +12,8 @@ use holdfast_storage::slots::{LockedSlots, Slot};
 use crate::catalog::Catalog;
 use crate::document::{Document, StoredKey};
 use crate::indexes::{
-    Indexes, PENDING_BYTES_MAX, Pass, PassId, Position, Read, Shortage, Stage, State, pending_bytes,
+    Indexes, LargePostings, PENDING_BYTES_MAX, Pass, PassId, Position, Read, Shortage, Stage, State,
+    pending_bytes,
 };
 use crate::sources::Allowance;
 
@@ -214,6 +215,7 @@ impl Indexes {
             None => {
                 for entry in state.entries.values_mut().filter(|it| it.stage == Stage::Building(walk.id)) {
                     entry.stage = Stage::Built;
+                    entry.large_postings = LargePostings::NotNeeded;
                     entry.lsn = entry.lsn.max(walk.lsn);
                 }
                 state.prune_passes();
@@ -226,11 +228,20 @@ impl Indexes {
     }
 
     /// Stops building the largest index of a pass, so that as many indexes as possible fit into memory.
-    /// Returns `false` if all indexes of the pass are empty.
+    /// Indexes with [`LargePostings`] go first, and are built again without those postings. Returns `false`
+    /// if all indexes of the pass are empty.
     fn abandon_largest(&self, state: &mut State, id: PassId) -> bool {
         let members = state.entries.values_mut().filter(|entry| entry.stage == Stage::Building(id));
-        let largest = members.max_by_key(|entry| entry.index.memory_bytes());
-        let Some(entry) = largest.filter(|entry| entry.index.memory_bytes() > 0) else { return false };
+        let largest = members
+            .filter(|entry| entry.index.memory_bytes() > 0)
+            .max_by_key(|entry| (entry.large_postings == LargePostings::Allowed, entry.index.memory_bytes()));
+        let Some(entry) = largest else { return false };
+        if entry.large_postings == LargePostings::Allowed {
+            entry.large_postings = LargePostings::LeftOut;
+            self.clear(entry, Stage::Suspended, &mut state.passes);
+            return true;
+        }
+        entry.large_postings = LargePostings::NotNeeded;
         let (name, bytes, room_bytes) = (&entry.schema.name, self.index_bytes(), self.room_bytes());
         tracing::error!(name, bytes, room_bytes, "an index does not fit into memory, and answers no search");
         let shortage = Shortage { bytes, room_bytes, writes_left: entry.index.statistics().documents / 4 };

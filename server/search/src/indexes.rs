@@ -80,6 +80,20 @@ pub(crate) struct Entry {
     pub last_failure: Option<(String, String)>,
     /// A key has failed with [`Failure::CrowdedOut`], and may fit once another index is removed.
     has_crowded_out_keys: bool,
+    pub large_postings: LargePostings,
+}
+
+/// Whether an index has postings that exceed [`ALWAYS_LISTED_BYTES`] for one key. Such postings only make
+/// searches faster. A build cannot know how much memory its remaining keys need, so it adds these postings at
+/// first. If memory then runs out, the build starts again without them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LargePostings {
+    /// The index has had no large document.
+    NotNeeded,
+    /// They are added if there is enough memory.
+    Allowed,
+    /// They are left out until the build ends.
+    LeftOut,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -88,7 +102,8 @@ pub(crate) enum Stage {
     Building(PassId),
     Built,
     /// The index is empty and ignores writes, because one transaction or script would have filled the memory
-    /// through it, or would have taken too long. The builder starts again at its next turn.
+    /// through it, or would have taken too long, or because its [`LargePostings`] did not fit. The builder
+    /// starts again at its next turn.
     Suspended,
     /// The index is empty and ignores writes, because its build has run out of memory.
     TooLarge(Shortage),
@@ -209,6 +224,7 @@ pub(crate) struct UnfinishedPut {
     generation: u64,
     /// The number of indexes that cover the key.
     covering: usize,
+    large_postings: LargePostings,
     relisting: Relisting,
 }
 
@@ -231,6 +247,7 @@ impl Entry {
             failures: 0,
             last_failure: None,
             has_crowded_out_keys: false,
+            large_postings: LargePostings::NotNeeded,
         }
     }
 
@@ -311,24 +328,29 @@ impl Indexes {
             entry.last_failure = Some((shown(key), failure.to_string()));
             entry.has_crowded_out_keys |= *failure == Failure::CrowdedOut;
         }
-        let Entry { schema, index, generation, .. } = entry;
+        let Entry { schema, index, generation, large_postings, .. } = entry;
         let relisting = self.change_index(index, |index| {
             index.begin_put(schema, key, read.and_then(Result::ok), ALWAYS_LISTED_BYTES / covering)
         })?;
-        Some(UnfinishedPut { schema: schema.clone(), generation: *generation, covering, relisting })
+        if *large_postings == LargePostings::NotNeeded {
+            *large_postings = LargePostings::Allowed;
+        }
+        let (generation, large_postings) = (*generation, *large_postings);
+        Some(UnfinishedPut { schema: schema.clone(), generation, covering, large_postings, relisting })
     }
 
     /// Updates the postings that [`Self::put`] has left. The key's slot must still be locked, so that no
     /// other version of the key is put meanwhile. `locked` is the state if this thread holds the lock of the
     /// indexes. Otherwise the lock is taken for each short step.
     pub(crate) fn finish_put(&self, put: UnfinishedPut, mut locked: Option<&mut State>) {
-        let UnfinishedPut { schema, generation, covering, relisting } = put;
+        let UnfinishedPut { schema, generation, covering, large_postings, relisting } = put;
         let added_bytes = relisting.added_bytes(&schema) as u64;
         let reservation = self.reserved_bytes.try_update(Relaxed, Relaxed, |reserved_bytes| {
             // All indexes of one key share a part of the remaining room, so that enough is left for other
             // keys.
             let left_bytes = self.room_bytes().saturating_sub(self.index_bytes() + reserved_bytes);
-            let allowed_bytes = (left_bytes / 4).max(ALWAYS_LISTED_BYTES as u64) / covering as u64;
+            let shared_bytes = if large_postings == LargePostings::LeftOut { 0 } else { left_bytes / 4 };
+            let allowed_bytes = shared_bytes.max(ALWAYS_LISTED_BYTES as u64) / covering as u64;
             (added_bytes <= allowed_bytes).then_some(reserved_bytes + added_bytes)
         });
         let relisting = if reservation.is_ok() { relisting } else { relisting.without_new_postings() };

@@ -109,6 +109,22 @@ fn a_long_text_is_found_although_memory_is_too_short_for_its_words() {
 }
 
 #[test]
+fn the_words_of_a_long_text_do_not_take_the_memory_that_a_build_needs_for_later_keys() {
+    let mut node = Node::temporary(SUITE.binary, &[]);
+    let mut client = node.client();
+    // The fields make each small key take about 10 KB in the index.
+    let fields = String::from_iter((0..255).map(|field| format!(" f{field} TAG")));
+    check(&mut client, &format!("FT.CREATE index SCHEMA body TEXT NOSTEM{fields}"));
+    // This key is in slot 0, so a build reads it first.
+    client.call(&["HSET", "{06S}long", "body", &String::from_iter((0..70_000).map(|it| format!("w{it} ")))]);
+    check(&mut client, "EVAL for·i=1,4700·do·redis.call('HSET',i,'body','w7')·end·return·1 0 => = 1");
+    node.kill();
+    node.add_options(&["--maxmemory", "16mb"]);
+    node.start();
+    check(&mut node.client(), "FT.SEARCH index w7 LIMIT 0 0 => = 4701");
+}
+
+#[test]
 fn one_text_under_many_indexes_disables_none_of_them() {
     let node = Node::temporary(SUITE.binary, &["--maxmemory", "16mb"]);
     let mut client = node.client();
