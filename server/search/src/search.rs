@@ -287,6 +287,7 @@ impl<'a> Request<'a> {
         }
         match value {
             ValueRef::Json(json) if self.is_whole && self.schema.is_of_json => {
+                moment.evaluator.work.afford(1, json.text_bytes() / 64)?;
                 reply.bulk(b"$");
                 reply.bulk_in_place(json.text_bytes(), |out| {
                     json.write(&mut |piece| out.extend_from_slice(piece.as_bytes()))
@@ -297,6 +298,7 @@ impl<'a> Request<'a> {
                 let fields = hash.at(moment.evaluator.now_ms).into_iter().flat_map(|hash| hash.iter());
                 for (name, value) in fields.filter(|(name, _)| self.named.iter().all(|own| own.name != *name))
                 {
+                    moment.evaluator.work.afford(1, 1 + (name.len() + value.len()) / 64)?;
                     reply.bulk(name);
                     reply.bulk(excerpts.get(name).map_or(value, Vec::as_slice));
                     pairs += 1;

@@ -397,6 +397,21 @@ mod tests {
     }
 
     #[test]
+    fn a_search_that_returns_a_few_large_keys_leaves_its_worker() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        client.call("FT.CREATE index SCHEMA kind TAG");
+        (0..4).for_each(|key| drop(client.call(&format!("HSET {key} body {}", "x".repeat(4 << 20)))));
+        while test.node.tend_indexes(&mut Default::default(), 1000) {}
+        block_on(async {
+            let Outcome::RetryAfter(end) = client.request("FT.SEARCH index *") else {
+                panic!("it has not left the worker")
+            };
+            end.await;
+        });
+    }
+
+    #[test]
     fn the_clock_of_a_search_is_that_of_its_moment_unless_it_is_part_of_a_group() {
         let test = TestNode::standalone();
         let mut client = test.client();
