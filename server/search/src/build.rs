@@ -85,6 +85,13 @@ impl Indexes {
             && self.state.read().entries.values().any(|entry| is_unbuilt(entry.stage))
     }
 
+    /// Whether the index with this name or alias waits for the builder.
+    pub fn awaits_builder(&self, name: &str) -> bool {
+        let state = self.state.read();
+        let name = state.definitions.resolve(name);
+        state.awaits_builder(&name)
+    }
+
     /// Whether an index that ignores writes should be built again.
     fn may_resume(&self, stage: Stage) -> bool {
         match stage {

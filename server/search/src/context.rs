@@ -19,6 +19,9 @@ use crate::schema::Schema;
 /// If an index is still being built, a command adds about this many keys to the index itself, and then waits
 /// for the builder to add the rest.
 const HELPED_KEYS: usize = 4096;
+/// If the node's keys take at most this many bytes, a transaction or script that has written builds an index
+/// itself. That is quick, and saves a rollback.
+const QUICKLY_BUILT_BYTES: u64 = 1 << 20;
 
 /// The handler of an FT command. [`CommandError::RunAgain`] means that the request has to be run again a
 /// little later: it waits for an index.
@@ -142,6 +145,15 @@ impl<'a> SearchContext<'a, '_, '_> {
                         data.note_shown_lsn(lsn);
                     }
                     return Ok(result);
+                }
+                // All other commands are locked out now, and would have to wait for the whole build. So the
+                // changes are rolled back, and the request runs again when the index is built.
+                Some(None)
+                    if data.has_changes()
+                        && data.committed_memory_bytes() > QUICKLY_BUILT_BYTES
+                        && self.indexes.state.read().awaits_builder(&schema.name) =>
+                {
+                    return Err(RunAgain::IndexNotReady.into());
                 }
                 // The index may depend on this command's own changes, so waiting would not help.
                 Some(None) if data.has_changes() || !has_helped => {

@@ -61,6 +61,9 @@ pub(crate) struct State {
     /// The memory limit that applied to the first provisional changes of the running transaction or script.
     /// It also applies to the later changes, or else each search in a script would raise the limit.
     pub provisional_bytes_max: Option<u64>,
+    /// The [version](Passes::version) before the first provisional changes of the running transaction or
+    /// script. An index with a higher [generation](Entry::generation) was added or cleared by those changes.
+    pub version_before_provisional: Option<u64>,
 }
 
 /// One index, and the state of its build.
@@ -191,6 +194,15 @@ impl Passes {
 }
 
 impl State {
+    /// Whether this index waits for the builder, and already did so before the running transaction or script
+    /// made its changes. The index is then also built if those changes are rolled back.
+    pub fn awaits_builder(&self, name: &str) -> bool {
+        self.entries.get(name).is_some_and(|entry| {
+            matches!(entry.stage, Stage::Building(_) | Stage::Suspended)
+                && self.version_before_provisional.is_none_or(|version| entry.generation <= version)
+        })
+    }
+
     /// Forgets the passes that no index needs any more.
     pub fn prune_passes(&mut self) {
         let entries = &self.entries;

@@ -129,6 +129,7 @@ impl Indexer for Indexes {
         // Step 2: take the lock, and switch to the definitions that apply to the keys.
         let mut lock = self.state.write();
         let state = &mut *lock;
+        let version = state.passes.version;
         if let Some(change) = new_definitions {
             self.redefine(state, Definitions::of(change.slot.keyspace(DatabaseId::INDEXES)));
         }
@@ -152,6 +153,7 @@ impl Indexer for Indexes {
             Phase::Provisional => {
                 state.has_uncommitted = true;
                 state.provisional_bytes_max = Some(bytes_max);
+                state.version_before_provisional = state.version_before_provisional.or(Some(version));
             }
             Phase::Resolved(lsn) => state.resolve(lsn),
         }
@@ -178,6 +180,7 @@ impl State {
     /// Ends a provisional phase. Any index may contain some of its changes, which had no LSN yet.
     fn resolve(&mut self, lsn: Lsn) {
         self.has_uncommitted = false;
+        self.version_before_provisional = None;
         // An index whose build has not begun gets the LSN from the slots.
         let has_begun = |stage| self.passes.position(stage) != Some(Position::FIRST);
         for entry in self.entries.values_mut().filter(|entry| has_begun(entry.stage)) {

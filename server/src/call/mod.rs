@@ -275,7 +275,7 @@ fn call_any_handler(
         Handler::Search(run) if within == Within::Request => {
             node.search_or_hand_off(session, context, *run).map(|()| Next::Reply)
         }
-        Handler::Search(run) => node.search(session, context, *run).map(|()| Next::Reply),
+        Handler::Search(run) => node.search_in_group(session, context, *run).map(|()| Next::Reply),
         Handler::Pieces => pieces::restore(node, context).map(|()| Next::Reply),
         Handler::Fenced => fenced(node, context).map(|()| Next::Reply),
         Handler::Node(run) | Handler::NodeSlotBySlot(run) => {

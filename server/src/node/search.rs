@@ -111,6 +111,24 @@ impl Node {
         self.run_search(call, run, Caller::Transaction(origin), Limit::Usual, &Cell::default(), &check_prefix)
     }
 
+    /// Like [`Self::search`], for a command in a transaction or script.
+    ///
+    /// # Errors
+    /// The same as for [`Self::search`].
+    pub fn search_in_group(
+        &self,
+        session: &mut Session,
+        call: &mut DataContext<'_, '_>,
+        run: SearchHandler,
+    ) -> CommandResult {
+        let done = self.search(session, call, run);
+        if done == Err(RunAgain::IndexNotReady.into()) && call.data.has_changes() {
+            session.retry.awaited_index =
+                call.arguments.get(1).map(|name| String::from_utf8_lossy(name).into_owned());
+        }
+        done
+    }
+
     /// Like [`Self::search`], for a request outside a transaction or script. A long search continues on
     /// another thread.
     ///
@@ -536,6 +554,30 @@ mod tests {
         client.call("FT.CREATE index SCHEMA body TEXT");
         assert!(matches!(client.request("FT.INFO index"), Outcome::RetryAfter(_)));
         assert!(test.node.search.indexes.statuses()[0].documents < 50);
+    }
+
+    #[test]
+    fn a_script_that_has_written_builds_only_the_indexes_that_it_has_emptied_itself() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        let script = |before: &str| {
+            format!(
+                "EVAL redis.call('HINCRBY','key','calls',1);{before}\
+                 return(redis.call('FT.SEARCH','index','@calls:[1\\0321]','NOCONTENT')) 0"
+            )
+        };
+        for command in ["SETRANGE large 2000000 x", "FT.CREATE index SCHEMA calls NUMERIC"] {
+            client.call(command);
+        }
+        assert!(matches!(client.request(&script("")), Outcome::RetryAfter(_)));
+        assert!(test.node.builds_indexes());
+        assert_eq!(test.client().call("EXISTS key"), "0");
+        while test.node.tend_indexes(&mut Default::default(), 1000) {}
+        assert!(client.call(&script("")).contains("key"), "the increment counts once");
+        client.call("DEL key");
+        let alter = "redis.call('FT.ALTER','index','SCHEMA','ADD','kind','TAG');";
+        assert!(matches!(client.request(&script(alter)), Outcome::Done));
+        assert!(client.reply().to_short_text().contains("key"));
     }
 
     #[test]

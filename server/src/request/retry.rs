@@ -28,6 +28,7 @@ const TIMEOUT_MS: u64 = 30_000;
 /// The error for the client: the request's own error, or TRYAGAIN if the request was retried for too long.
 #[cold]
 pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Config) -> CommandResult<Delay> {
+    let awaited_index = session.retry.awaited_index.take();
     match stop {
         Stop::Refused(error) => Err(error),
         Stop::Wait(released) => {
@@ -52,6 +53,9 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
                 return Ok(Box::pin(end));
             }
             if now_ms < deadline_ms {
+                if let Some(name) = awaited_index {
+                    return Ok(until_built(node, name, deadline_ms));
+                }
                 let waited_ms = timeout_ms.saturating_sub(deadline_ms - now_ms);
                 let delay_ms = (waited_ms / 20).clamp(TRY_AGAIN_MS.0, TRY_AGAIN_MS.1);
                 let gives_way = matches!(stop, Stop::GiveWay);
@@ -70,6 +74,21 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
             Err(CommandError::Text(text.into()))
         }
     }
+}
+
+/// Returns a future that completes when the search index `name` is built, or at `deadline_ms` (monotonic
+/// clock).
+fn until_built(node: &Node, name: String, deadline_ms: u64) -> Delay {
+    const POLL_MS: u64 = 20;
+    let indexes = node.search.indexes.clone();
+    Box::pin(async move {
+        loop {
+            platform::sleep_ms(POLL_MS).await;
+            if !indexes.awaits_builder(&name) || platform::monotonic_ms() >= deadline_ms {
+                break;
+            }
+        }
+    })
 }
 
 /// Forgets the earlier attempts of a request. Returns how long another thread has worked on the request's

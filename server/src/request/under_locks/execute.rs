@@ -176,6 +176,7 @@ fn roll_back(
                 "ERR the changes so far stay, because they cannot be rolled back ({failure}). The request was stopped by: {error}"
             );
             *error = CommandError::Text(text.into());
+            session.retry.awaited_index = None;
             return Ok(());
         }
         if !is_run_again {
