@@ -85,6 +85,12 @@ impl Indexes {
             && self.state.read().entries.values().any(|entry| is_unbuilt(entry.stage))
     }
 
+    /// Whether the build of an index has stopped because the index does not fit into memory.
+    pub fn has_too_large(&self) -> bool {
+        !self.catalog.load().schemas.is_empty()
+            && self.state.read().entries.values().any(|entry| matches!(entry.stage, Stage::TooLarge(_)))
+    }
+
     /// Whether the index with this name or alias waits for the builder.
     pub fn awaits_builder(&self, name: &str) -> bool {
         let state = self.state.read();

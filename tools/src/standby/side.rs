@@ -328,7 +328,7 @@ impl Side {
         let has_indexes = source.masters.iter().any(|it| it.state.has_indexes && !it.state.cannot_search);
         let unable = self.masters.iter().find(|it| it.state.cannot_search && has_indexes)?;
         Some(format!(
-            "the source has search indexes, and {} answers no search: it is part of a sharded cluster, or has 'search-indexes no'",
+            "the source has search indexes, and {} answers no search: it is part of a sharded cluster, has 'search-indexes no', or lacks the memory for an index",
             unable.address
         ))
     }

@@ -160,7 +160,9 @@ pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
     State {
         is_master: true,
         has_indexes: node.has_index_definitions(),
-        cannot_search: node.is_sharded() || !node.config.snapshot().search_indexes,
+        cannot_search: node.is_sharded()
+            || !node.config.snapshot().search_indexes
+            || node.search.indexes.has_too_large(),
         builds_indexes: node.builds_indexes(),
         has_previous_password: !node.config.snapshot().requirepass_previous.is_empty(),
         format_level: node.store.slots().format_level().0,
@@ -187,5 +189,24 @@ pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
             .map(|error| error.to_string())
             .unwrap_or_default(),
         ..identity(node)
+    }
+}
+
+#[cfg(all(test, not(feature = "simulation")))]
+mod tests {
+    use super::{Notes, SlotList, state};
+    use crate::node::testing::TestNode;
+
+    #[test]
+    fn a_node_whose_index_does_not_fit_reports_that_it_cannot_search() {
+        let test = TestNode::standalone();
+        let cannot_search = || state(&test.node, SlotList::default(), Notes::default()).cannot_search;
+        test.client().call("HSET key kind tea");
+        test.client().call("FT.CREATE index SCHEMA kind TAG");
+        assert!(!cannot_search());
+        let (indexes, mut scratch) = (&test.node.search.indexes, Default::default());
+        indexes.set_room(1);
+        indexes.build(&mut test.node.store.lock(&[], 0, &mut scratch), None, usize::MAX);
+        assert!(cannot_search());
     }
 }
