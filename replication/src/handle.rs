@@ -480,8 +480,8 @@ impl Handle {
         self.status.set_hangs(hangs);
     }
 
-    /// Sets whether this node is still building its search indexes after a start or a full copy. Meanwhile,
-    /// `cluster-rebalance-masters` moves no master to it.
+    /// Sets whether this node is still building its search indexes after a start or a full copy, or cannot
+    /// build them. Meanwhile, `cluster-rebalance-masters` moves no master to it.
     pub fn set_restores_indexes(&self, restores_indexes: bool) {
         self.status.set_restores_indexes(restores_indexes);
     }

@@ -83,6 +83,12 @@ impl Node {
         self.search.is_starting.load(Relaxed) && self.builds_indexes()
     }
 
+    /// Whether searches would fail or wait if the master's role were moved to this node.
+    fn lacks_indexes(&self) -> bool {
+        let is_off = !self.config.snapshot().search_indexes && self.has_index_definitions();
+        !self.is_sharded() && (is_off || self.search.indexes.has_too_large()) || self.is_restoring_indexes()
+    }
+
     /// The state of this node's indexes, for the choice of a successor.
     pub(crate) fn own_indexes(&self) -> OwnIndexes {
         if !self.has_index_definitions() {
@@ -334,7 +340,7 @@ impl Node {
             is_starting.store(false, Relaxed);
         }
         if let Some(cluster) = &self.cluster {
-            cluster.set_restores_indexes(self.is_restoring_indexes());
+            cluster.set_restores_indexes(self.lacks_indexes());
         }
         is_due()
     }
@@ -497,6 +503,19 @@ mod tests {
         assert!(matches!(client.request("EXEC"), Outcome::RetryAfter(_)));
         let info = test.client().call("FT.INFO few");
         assert!(info.contains("global_total 1"), "only the first is left: {info}");
+    }
+
+    #[test]
+    fn a_node_lacks_an_index_that_does_not_fit_but_not_one_that_all_members_are_building() {
+        let test = TestNode::standalone();
+        test.node.tend_indexes(&mut Default::default(), 0);
+        test.client().call("HSET key kind tea");
+        test.client().call("FT.CREATE index SCHEMA kind TAG");
+        assert!(!test.node.lacks_indexes());
+        let (indexes, mut scratch) = (&test.node.search.indexes, Default::default());
+        indexes.set_room(1);
+        indexes.build(&mut test.node.store.lock(&[], 0, &mut scratch), None, usize::MAX);
+        assert!(test.node.lacks_indexes());
     }
 
     #[test]

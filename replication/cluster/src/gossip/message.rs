@@ -73,8 +73,8 @@ pub struct LinkReport {
     /// The node's process or disk has often paused lately. Unlike [`LogReport::stalls`], this does not
     /// outlast a fault of the link by minutes.
     pub has_pauses: bool,
-    /// The node is still building the search indexes that it lost by a start or a full copy. No master is
-    /// moved to it automatically meanwhile. Elections and sick masters ignore this.
+    /// The node is still building the search indexes that it lost by a start or a full copy, or cannot build
+    /// them. No master is moved to it automatically meanwhile. Elections and sick masters ignore this.
     pub restores_indexes: bool,
     /// The node's tests of new connections fail with two other machines.
     pub lacks_new_connections: bool,
