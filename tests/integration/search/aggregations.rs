@@ -202,6 +202,30 @@ fn a_field_that_is_loaded_after_a_sort_keeps_its_capital_letters() {
 }
 
 #[test]
+fn a_load_after_a_sort_and_a_limit_reads_only_the_remaining_keys() {
+    let node = Node::temporary(SUITE.binary, &["--maxmemory", "16mb"]);
+    let fill =
+        "for·i=1,300·do·redis.call('HSET',i,'n',i,'name','key'..i,'long',string.rep('x',10000))·end·return·1";
+    let copies = String::from_iter((0..10).map(|copy| format!(" long AS copy{copy}")));
+    let best = "SORTBY 2 @n DESC LIMIT 1 2";
+    let dialogue = format!(
+        r#"
+        FT.CREATE i SCHEMA n NUMERIC
+        EVAL {fill} 0 => 1
+        FT.AGGREGATE i * LOAD 30{copies} {best} => OOM the results of the running searches
+        FT.AGGREGATE i * {best} LOAD 30{copies} => copy9
+        FT.AGGREGATE i * {best} LOAD 1 name APPLY upper(@name) AS big => = 300 n 299 name key299 big KEY299 n 298 name key298 big KEY298
+        FT.AGGREGATE i * FILTER @n<5 {best} LOAD 1 name GROUPBY 1 @name => = 2 name key2 name key3
+        FT.AGGREGATE i * FILTER @n<5 SORTBY 2 @n DESC MAX 1 LOAD * => 4 n 4 name key4 long xxx
+        FT.CREATE j ON JSON SCHEMA $.n AS n NUMERIC
+        JSON.SET a $ {{"n":1}}
+        JSON.SET b $ {{"n":2}}
+        FT.AGGREGATE j * SORTBY 2 @n DESC MAX 1 LOAD * => = 2 n 2 $ {{"n":2}}"#
+    );
+    check(&mut node.client(), &dialogue);
+}
+
+#[test]
 fn cursors_leave_half_of_the_free_memory_to_writes() {
     let node = Node::temporary(SUITE.binary, &[]);
     let mut client = node.client();

@@ -79,12 +79,11 @@ pub fn hybrid(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let request = Request::parse(OptionReader::new(&arguments[2..]), context.query_settings()?, &schema)?;
     let memory = RowMemory::new(context.indexes, context.free_bytes);
     let queries = [&request.plan.query, &request.vector_query];
-    let rows = context.at_one_moment_for_all(&schema, queries, usize::MAX, |[text, vector], call| {
+    let loaded = context.at_one_moment_for_all(&schema, queries, usize::MAX, |[text, vector], call| {
         let found = request.fuse(text, vector)?;
-        load(&request.plan, text, call.data, &memory, found.len(), found.into_iter())
+        load(&request.plan, text, call, &memory, (found.len(), found.len()), found.into_iter())
     })?;
-    let total = rows.len();
-    let mut rows = run_steps(context, request.plan, rows, total, &memory, &mut Profiler::default())?;
+    let mut rows = run_steps(context, request.plan, loaded, &memory, &mut Profiler::default())?;
     let reply = &mut context.call.reply;
     reply.map(4);
     reply.simple("total_results");

@@ -64,15 +64,15 @@ pub(crate) fn run_aggregation(
         _ => usize::MAX,
     };
     let memory = RowMemory::new(context.indexes, context.free_bytes);
-    let (total, rows) = context.at_one_moment(&schema, &plan.query, wanted, |moment, call| {
+    let loaded = context.at_one_moment(&schema, &plan.query, wanted, |moment, call| {
         let (total, matches) = moment.matches();
         let found = matches.take(wanted).map(|document| (document, Scores::default()));
-        Ok((total, load(&plan, moment, call.data, &memory, total.min(wanted), found)?))
+        load(&plan, moment, call, &memory, (total.min(wanted), total), found)
     })?;
     profiler.note_query(&plan.query, &schema)?;
-    profiler.end_stage("Index", rows.len());
+    profiler.end_stage("Index", loaded.first_count);
     let with_cursor = plan.cursor;
-    let mut rows = run_steps(context, plan, rows, total, &memory, profiler)?;
+    let mut rows = run_steps(context, plan, loaded, &memory, profiler)?;
     let reply = &mut context.call.reply;
     let Some(WithCursor { count, idle_ms }) = with_cursor else {
         rows.write(reply, rows.rows.len());

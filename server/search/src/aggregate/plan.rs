@@ -44,6 +44,8 @@ pub(super) enum Source {
     MatchedTerms,
     /// One of the [`Scores`] of FT.HYBRID.
     Score(fn(&Scores) -> Option<f64>),
+    /// The document's position among the matches. It leads from a row back to its document.
+    Position,
 }
 
 /// The scores of a document in FT.HYBRID. A search that has not found the document gives it no score.
@@ -58,7 +60,7 @@ impl Source {
     pub fn digits(&self) -> Digits {
         match self {
             Self::Property(Property::Score) | Self::Score(_) => Digits::Rounded,
-            Self::Property(_) | Self::MatchedTerms => Digits::All,
+            Self::Property(_) | Self::MatchedTerms | Self::Position => Digits::All,
         }
     }
 }
@@ -69,6 +71,18 @@ pub(super) struct GivenSteps<'a> {
     steps: Vec<Given<'a>>,
     argument_count: usize,
     loads_all: bool,
+    /// `LOAD *` comes after a SORTBY.
+    loads_all_late: bool,
+}
+
+/// Where a plan is divided if a LOAD follows a SORTBY and a LIMIT. Such a LOAD reads only the keys of the few
+/// rows that are left, which is how clients fetch large fields of the best matches.
+#[derive(Clone, Copy)]
+pub(super) struct LateLoad {
+    /// The number of steps before the LOAD.
+    pub steps: usize,
+    /// The column with [`Source::Position`]. The columns after it are loaded late.
+    pub position_column: usize,
 }
 
 pub(super) struct Plan<'a> {
@@ -81,6 +95,7 @@ pub(super) struct Plan<'a> {
     /// `LOAD *`: all fields of a hash are loaded in addition to `loads`.
     pub loads_all: bool,
     pub steps: Vec<Step>,
+    pub late_load: Option<LateLoad>,
     /// The columns after the last step.
     pub columns: Vec<Column>,
     /// The highest number of columns at any step.
@@ -131,6 +146,7 @@ impl<'a> GivenSteps<'a> {
                 return Err(CommandError::err("LOAD must come before GROUPBY"));
             }
             b"LOAD" if options.takes("*") => {
+                self.loads_all_late = self.sorts() && (self.loads_all_late || !self.loads_all);
                 self.loads_all = true;
                 return Ok(true);
             }
@@ -187,8 +203,9 @@ impl<'a> GivenSteps<'a> {
 impl<'a> Plan<'a> {
     /// A plan without columns and steps.
     pub fn new(schema: &'a Schema, query: Query) -> Self {
-        let (score, loads, loads_all, steps, columns, width, is_grouped, cursor) = Default::default();
-        Self { schema, query, score, loads, loads_all, steps, columns, width, is_grouped, cursor }
+        let (score, loads, loads_all, steps, late_load, columns, width, is_grouped, cursor) =
+            Default::default();
+        Self { schema, query, score, loads, loads_all, steps, late_load, columns, width, is_grouped, cursor }
     }
 
     /// Reads the query and the further arguments of FT.AGGREGATE.
@@ -225,9 +242,9 @@ impl<'a> Plan<'a> {
     }
 
     pub fn add_all(&mut self, given: GivenSteps<'_>, settings: &Settings<'_>) -> CommandResult {
-        let GivenSteps { mut steps, loads_all, .. } = given;
+        let GivenSteps { mut steps, loads_all, loads_all_late, .. } = given;
         self.loads_all = loads_all;
-        if loads_all && self.schema.is_of_json {
+        if loads_all && !loads_all_late && self.schema.is_of_json {
             self.load(b"$", Source::Property(Property::Whole))?;
         }
         merge_sorts_and_limits(&mut steps);
@@ -235,6 +252,23 @@ impl<'a> Plan<'a> {
         for (number, step) in steps.into_iter().enumerate() {
             let is_limited = self.cursor.is_some() || last_limit > Some(number);
             self.add(step, settings, is_limited)?;
+        }
+        if loads_all_late && !self.is_grouped {
+            self.begin_late_load()?;
+            if self.schema.is_of_json && self.position(b"$").is_none() {
+                self.load(b"$", Source::Property(Property::Whole))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Postpones all further loads until the steps so far have run, if these steps select a few rows.
+    fn begin_late_load(&mut self) -> CommandResult {
+        let mut after_sort = self.steps.iter().skip_while(|step| !matches!(step, Step::Sort(_)));
+        if self.late_load.is_none() && after_sort.any(|step| matches!(step, Step::Limit(..))) {
+            let position_column = self.new_column(None, Digits::All)?;
+            self.loads.push((position_column, Source::Position));
+            self.late_load = Some(LateLoad { steps: self.steps.len(), position_column });
         }
         Ok(())
     }
@@ -344,6 +378,7 @@ impl<'a> Plan<'a> {
     fn add(&mut self, given: Given<'_>, settings: &Settings<'_>, is_limited: bool) -> CommandResult {
         let step = match given {
             Given::Load(mut list) => {
+                self.begin_late_load()?;
                 while let Some(name) = list.next_word().map(without_at) {
                     let shown = list.alias()?.map_or(name, str::as_bytes);
                     match self.position(shown) {

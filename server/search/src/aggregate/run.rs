@@ -1,11 +1,15 @@
 //! Runs a plan: turns the documents that a search has found into rows, and passes them through the steps.
 
-use holdfast_commands::context::CommandResult;
+use std::mem::take;
+use std::ops::Range;
+
+use fastrand::Rng;
+use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
 use super::budget::Budget;
-use super::plan::{Plan, Scores, Source};
+use super::plan::{LateLoad, Plan, Scores, Source};
 use super::steps::Step;
 use crate::cell::Cell;
 use crate::context::SearchContext;
@@ -16,33 +20,87 @@ use crate::query::{Condition, Evaluator, Pattern, Words};
 use crate::row_memory::RowMemory;
 use crate::rows::{Row, Rows};
 
-/// Returns a row for each of the `count` documents in `found`.
-pub(super) fn load<'d>(
-    plan: &Plan<'_>,
-    moment: &Moment<'_>,
-    data: &LockedSlots<'_>,
-    memory: &RowMemory<'_>,
-    count: usize,
-    found: impl Iterator<Item = (&'d Document, Scores)>,
-) -> Result<Vec<Row>, Stop> {
-    let needs_key = plan.loads_all
-        || plan.loads.iter().any(|(_, source)| matches!(source, Source::Property(it) if it.needs_key()));
-    let budget = Budget { work: moment.evaluator.work, memory };
-    budget.work.afford(count, KEY_STEPS)?;
-    // An earlier attempt of this search has dropped its rows.
-    memory.set(0)?;
-    let row_of = |document: &Document, scores: Scores, stored: Option<ValueRef<'_>>| {
-        let mut row = Row { cells: vec![Cell::Missing; plan.width], others: Vec::new() };
-        budget.allocate(row.memory_bytes())?;
-        for (column, source) in &plan.loads {
+/// The rows of a plan after all its values were loaded.
+pub(super) struct Loaded {
+    rows: Vec<Row>,
+    /// The number of matches that the rows come from, or the number of rows after the last FILTER or GROUPBY.
+    total: usize,
+    /// The number of rows before the first step.
+    pub first_count: usize,
+    /// The number of rows after each step that has run. Only the steps before a late load have run.
+    counts: Vec<usize>,
+}
+
+impl Loaded {
+    fn run(&mut self, step: &Step, plan: &Plan<'_>, budget: &Budget<'_>, rng: &mut Rng) -> CommandResult {
+        self.rows = step.run(take(&mut self.rows), plan.width, budget, rng)?;
+        if matches!(step, Step::Filter(_) | Step::Group(..)) {
+            self.total = self.rows.len();
+        }
+        // The rows that the step has dropped are free again.
+        let bytes: usize = self.rows.iter().map(Row::memory_bytes).sum();
+        budget.work.afford(1, bytes / 256)?;
+        budget.memory.set(bytes)
+    }
+}
+
+/// A document that a search has found.
+#[derive(Clone, Copy)]
+struct Match<'d> {
+    position: usize,
+    document: &'d Document,
+    scores: Scores,
+}
+
+/// Loads some of a plan's values into rows.
+struct Loader<'l> {
+    plan: &'l Plan<'l>,
+    moment: &'l Moment<'l>,
+    budget: &'l Budget<'l>,
+    loads: Vec<&'l (usize, Source)>,
+    /// Whether the other fields of a hash are loaded too, for `LOAD *`.
+    loads_others: bool,
+    needs_key: bool,
+}
+
+impl<'l> Loader<'l> {
+    /// A loader for the columns with these numbers. The last loader also serves `LOAD *`.
+    fn new(
+        plan: &'l Plan<'l>,
+        moment: &'l Moment<'l>,
+        budget: &'l Budget<'l>,
+        columns: Range<usize>,
+    ) -> Self {
+        let loads = Vec::from_iter(plan.loads.iter().filter(|(column, _)| columns.contains(column)));
+        let loads_others = plan.loads_all && !plan.is_grouped && columns.end == usize::MAX;
+        let needs_key = loads_others
+            || loads.iter().any(|(_, source)| matches!(source, Source::Property(it) if it.needs_key()));
+        Self { plan, moment, budget, loads, loads_others, needs_key }
+    }
+
+    fn load(&self, data: &LockedSlots<'_>, found: Match<'_>, row: &mut Row) -> Result<(), Stop> {
+        if self.needs_key {
+            self.moment.read(data, found.document, |value| self.fill(found, Some(value), row))??;
+        } else {
+            self.budget.work.proceed(KEY_STEPS)?;
+            self.fill(found, None, row)?;
+        }
+        Ok(self.budget.memory.check_machine(data)?)
+    }
+
+    fn fill(&self, found: Match<'_>, stored: Option<ValueRef<'_>>, row: &mut Row) -> CommandResult {
+        let Self { plan, moment, budget, .. } = *self;
+        let Match { position, document, scores } = found;
+        for (column, source) in &self.loads {
             row.cells[*column] = match source {
                 Source::Property(property) => property.cell(moment, document, stored)?,
                 Source::Score(of) => of(&scores).map(Cell::Number).unwrap_or_default(),
                 Source::MatchedTerms => matched_terms(&plan.query.condition, document, moment.evaluator),
+                Source::Position => Cell::Number(position as f64),
             };
             budget.allocate(row.cells[*column].bytes())?;
         }
-        if let Some(ValueRef::Hash(hash)) = stored.filter(|_| plan.loads_all && !plan.is_grouped) {
+        if let Some(ValueRef::Hash(hash)) = stored.filter(|_| self.loads_others) {
             let fields = hash.at(moment.evaluator.now_ms).into_iter().flat_map(|hash| hash.iter());
             for (name, value) in fields.filter(|(name, _)| !plan.columns.iter().any(|it| it.is_named(name))) {
                 budget.work.afford(1, plan.columns.len() / 4)?;
@@ -52,42 +110,67 @@ pub(super) fn load<'d>(
             }
             row.others.shrink_to_fit();
         }
-        CommandResult::Ok(row)
-    };
-    let mut rows = Vec::new();
-    for (document, scores) in found {
-        rows.push(if needs_key {
-            moment.read(data, document, |value| row_of(document, scores, Some(value)))??
-        } else {
-            budget.work.proceed(KEY_STEPS)?;
-            row_of(document, scores, None)?
-        });
-        memory.check_machine(data)?;
+        Ok(())
     }
-    Ok(rows)
 }
 
-/// Passes `rows` through the steps of the plan. `total` is the number of matches that the rows come from.
+/// Makes a row for each of the `count` documents in `found`, which are among `total` matches. If the plan has
+/// a late load, the steps before it run here too, so that all values come from the same point in time.
+pub(super) fn load<'d>(
+    plan: &Plan<'_>,
+    moment: &Moment<'_>,
+    call: &mut DataContext<'_, '_>,
+    memory: &RowMemory<'_>,
+    (count, total): (usize, usize),
+    found: impl Iterator<Item = (&'d Document, Scores)>,
+) -> Result<Loaded, Stop> {
+    let budget = Budget { work: moment.evaluator.work, memory };
+    budget.work.afford(count, KEY_STEPS)?;
+    // An earlier attempt of this search has dropped its rows.
+    memory.set(0)?;
+    let late_columns = plan.late_load.map_or(usize::MAX, |late| late.position_column + 1);
+    let early = Loader::new(plan, moment, &budget, 0..late_columns);
+    let (mut rows, mut matches) = (Vec::new(), Vec::new());
+    for (position, (document, scores)) in found.enumerate() {
+        let found = Match { position, document, scores };
+        let mut row = Row { cells: vec![Cell::Missing; plan.width], others: Vec::new() };
+        budget.allocate(row.memory_bytes())?;
+        early.load(call.data, found, &mut row)?;
+        rows.push(row);
+        matches.extend(plan.late_load.map(|_| found));
+    }
+    let mut loaded = Loaded { first_count: rows.len(), rows, total, counts: Vec::new() };
+    let Some(LateLoad { steps, position_column }) = plan.late_load else { return Ok(loaded) };
+    for step in &plan.steps[..steps] {
+        loaded.run(step, plan, &budget, call.rng)?;
+        loaded.counts.push(loaded.rows.len());
+    }
+    let late = Loader::new(plan, moment, &budget, late_columns..usize::MAX);
+    for row in &mut loaded.rows {
+        let Cell::Number(position) = row.cells[position_column] else {
+            unreachable!("no step changes a column without a name");
+        };
+        late.load(call.data, matches[position as usize], row)?;
+    }
+    Ok(loaded)
+}
+
+/// Passes the rows through the remaining steps of the plan.
 pub(super) fn run_steps(
     context: &mut SearchContext<'_, '_, '_>,
     plan: Plan<'_>,
-    mut rows: Vec<Row>,
-    mut total: usize,
+    mut loaded: Loaded,
     memory: &RowMemory<'_>,
     profiler: &mut Profiler,
 ) -> CommandResult<Rows> {
     let budget = Budget { work: &context.budget(memory.used_bytes()), memory };
-    for step in &plan.steps {
-        rows = step.run(rows, plan.width, &budget, context.call.rng)?;
-        profiler.end_stage(step.name(), rows.len());
-        if matches!(step, Step::Filter(_) | Step::Group(..)) {
-            total = rows.len();
-        }
-        // The rows that the step has dropped are free again.
-        let bytes: usize = rows.iter().map(Row::memory_bytes).sum();
-        budget.work.afford(1, bytes / 256)?;
-        memory.set(bytes)?;
+    let (done, remaining) = plan.steps.split_at(loaded.counts.len());
+    done.iter().zip(&loaded.counts).for_each(|(step, count)| profiler.end_stage(step.name(), *count));
+    for step in remaining {
+        loaded.run(step, &plan, &budget, context.call.rng)?;
+        profiler.end_stage(step.name(), loaded.rows.len());
     }
+    let Loaded { mut rows, total, .. } = loaded;
     // A step that drops rows may leave a long list that is nearly empty, and a cursor would keep that list.
     rows.shrink_to_fit();
     let rows = Rows { columns: plan.columns, rows: rows.into_iter(), total, shows_missing: plan.is_grouped };
