@@ -21,6 +21,9 @@ use crate::schema::{Field, Kind, Schema};
 use crate::words::words_with_spans;
 
 const FRAGMENTS_MAX: usize = 1024;
+/// How many fields all HIGHLIGHT and SUMMARIZE options of a search may select together, counting repetitions.
+/// Each name is compared with every field of the index.
+const SELECTIONS_MAX: usize = 8192;
 /// The maximum size of a tag or a separator. It is limited because a tag is repeated for each marked word.
 const MARK_BYTES_MAX: usize = 1024;
 
@@ -53,6 +56,8 @@ struct Style<'a> {
 pub(crate) struct Excerpts<'a> {
     /// The style of each field, by its number. The list is empty if the search has neither option.
     styles: Vec<Style<'a>>,
+    /// See [`SELECTIONS_MAX`].
+    selections: usize,
 }
 
 /// A word of a text.
@@ -111,6 +116,12 @@ impl<'a> Excerpts<'a> {
         }
         self.styles.resize(schema.fields.len(), Style::default());
         let names = if options.takes("FIELDS") { options.list("FIELDS")?.rest() } else { &[] };
+        self.selections += if names.is_empty() { schema.fields.len() } else { names.len() };
+        if self.selections > SELECTIONS_MAX {
+            return Err(CommandError::err(format_args!(
+                "HIGHLIGHT and SUMMARIZE may select at most {SELECTIONS_MAX} fields together"
+            )));
+        }
         if names.is_empty() {
             return Ok((0..schema.fields.len()).collect());
         }

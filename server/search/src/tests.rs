@@ -332,6 +332,7 @@ fn a_query_has_a_limited_number_of_parts() {
         ("2", "~~~~~~~~~x ".repeat(21_000)),
         ("2", format!("\"{}\"", "x ".repeat(200_000))),
         ("2", tags(200_000)),
+        ("2", format!("@{}t:{{a}}", "t|".repeat(200_000))),
     ] {
         let parsed = parse(&schema, dialect, query.as_bytes());
         assert!(parsed.is_err_and(|error| error.contains("at most 200000 words")), "{query:.20}");

@@ -166,3 +166,10 @@ fn the_tags_of_a_field_are_listed_once_each() {
         FT.TAGVALS i other => No such field";
     check(&mut node.client(), dialogue);
 }
+
+#[test]
+fn highlight_selects_a_limited_number_of_fields() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let search = format!("FT.SEARCH i tea{} => may select at most", " HIGHLIGHT".repeat(9000));
+    check(&mut node.client(), &format!("FT.CREATE i SCHEMA body TEXT\n{search}"));
+}

@@ -16,6 +16,8 @@ use crate::schema::{Flag, Kind, Schema};
 const STEPS_MAX: usize = 64;
 /// The number of arguments of all steps together. Each name among them is compared with every column.
 const ARGUMENTS_MAX: usize = 8192;
+/// The names of all columns together. It is limited for the same reason.
+const NAME_BYTES_MAX: usize = 128 << 10;
 /// A sort without MAX, LIMIT or a cursor keeps this many rows, as in the search module. So does FT.HYBRID.
 const DEFAULT_ROWS: usize = 10;
 /// How long an unread cursor is kept without MAXIDLE, as in the search module.
@@ -290,6 +292,11 @@ impl<'a> Plan<'a> {
         }
         self.columns.push(Column { name: name.map(Vec::from), digits });
         self.width = self.width.max(self.columns.len());
+        if self.columns.iter().flat_map(|column| &column.name).map(Vec::len).sum::<usize>() > NAME_BYTES_MAX {
+            return Err(CommandError::err(format_args!(
+                "the names of a row's fields may have at most {NAME_BYTES_MAX} bytes together: choose shorter ones with AS"
+            )));
+        }
         if self.width > PROPERTIES_MAX {
             Err(CommandError::err(format_args!("a row may have at most {PROPERTIES_MAX} fields")))
         } else {
@@ -450,6 +457,15 @@ impl<'a> Plan<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_names_of_all_columns_have_a_limited_size() {
+        let schema = Schema::parse("index", &["SCHEMA", "t", "TAG"].map(str::as_bytes)).unwrap();
+        let [one, other] = ["a", "b"].map(|letter| letter.repeat(NAME_BYTES_MAX / 2 + 1));
+        let words = ["LOAD", "2", &one, &other].map(str::as_bytes);
+        let plan = Plan::parse(b"*", OptionReader::new(&words), Settings::default(), &schema);
+        assert!(plan.is_err_and(|error| error.to_string().contains("choose shorter ones")));
+    }
 
     #[test]
     fn maxidle_may_be_longer_than_the_default() {

@@ -480,6 +480,7 @@ impl<'a> Parser<'_, 'a> {
     /// the result is `None`, and the condition matches nothing.
     fn field(&mut self) -> CommandResult<Option<usize>> {
         let name = self.tokens.word().ok_or_else(|| self.syntax("the name of a field is missing"))?;
+        self.work.afford(1, self.schema.fields.len() / 4)?;
         self.field_named(name)
     }
 
@@ -510,6 +511,7 @@ impl<'a> Parser<'_, 'a> {
     fn of_field(&mut self) -> Parsed {
         let mut fields = vec![self.field()?];
         while self.tokens.takes("|") {
+            self.parts.add(1)?;
             fields.push(self.field()?);
         }
         let is_one = fields.len() == 1;
