@@ -600,6 +600,22 @@ mod tests {
     }
 
     #[test]
+    fn the_rollback_of_a_script_that_has_built_an_index_keeps_the_other_indexes() {
+        let test = TestNode::open(&["--port", "0", "--script-rollback-threshold", "500"]);
+        let mut client = test.client();
+        client.call("HSET key kind tea");
+        client.call("FT.CREATE old SCHEMA kind TAG");
+        while test.node.tend_indexes(&mut Default::default(), 1000) {}
+        let reply = client.call(
+            "EVAL redis.call('HSET','key','kind','cup');redis.call('FT.CREATE','new','SCHEMA','kind','TAG');\
+             redis.call('FT.SEARCH','new','*');while(true)do(type)(1)end 0",
+        );
+        assert!(reply.contains("rolled back"), "{reply}");
+        assert!(!test.node.builds_indexes());
+        assert!(client.call("FT.SEARCH old @kind:{tea} NOCONTENT").contains("key"));
+    }
+
+    #[test]
     fn a_search_waits_until_its_index_is_built_also_in_a_script() {
         let test = TestNode::standalone();
         let mut client = test.client();

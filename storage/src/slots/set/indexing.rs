@@ -21,11 +21,11 @@ impl LockedSlots<'_> {
             return Some(work(&slot));
         };
         let slot = &mut self.held[position].slot;
-        slot.is_indexed = true;
+        let was_indexed = std::mem::replace(&mut slot.is_indexed, true);
         if self.has_changes {
-            // The index may now read uncommitted changes that were never tracked, so a rollback must treat
-            // every key of the slot as changed.
-            slot.touched.get_or_insert_default().shown.get_or_insert_default().is_replaced = true;
+            // The index may now read uncommitted changes. If the slot has not tracked them, a rollback must
+            // treat every key of the slot as changed.
+            slot.touched.get_or_insert_default().shown.get_or_insert_default().is_replaced |= !was_indexed;
         }
         Some(work(slot))
     }
