@@ -304,6 +304,11 @@ impl Handle {
         self.status.awaits_third_clock.load(Ordering::Relaxed)
     }
 
+    /// Whether this node is a replica whose master runs, and does not report that it lacks search indexes.
+    pub fn can_master_search(&self) -> bool {
+        self.status.can_master_search.load(Ordering::Relaxed)
+    }
+
     /// Why this master's writes have been slow lately; `None` if they have not.
     pub fn slow_writes(&self) -> Option<SlowWrites> {
         self.status.slow_writes()

@@ -51,6 +51,8 @@ pub struct Status {
     /// This node does not serve yet, because it knows only one other node's clock and disagrees with that
     /// clock.
     pub(crate) awaits_third_clock: AtomicBool,
+    /// See [`crate::Handle::can_master_search`].
+    pub(crate) can_master_search: AtomicBool,
     catch_ups: Mutex<CatchUps>,
     /// Bytes of the messages that this node has sent to its replicas, and received from its master.
     pub(crate) stream_sent_bytes: AtomicU64,
@@ -93,6 +95,7 @@ impl Status {
             sent_bytes_per_second: AtomicU64::new(0),
             migrated_bytes: AtomicU64::new(0),
             awaits_third_clock: AtomicBool::new(false),
+            can_master_search: AtomicBool::new(false),
             catch_ups: Mutex::default(),
             stream_sent_bytes: AtomicU64::new(0),
             stream_received_bytes: AtomicU64::new(0),

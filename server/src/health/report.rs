@@ -225,6 +225,8 @@ pub struct Safety {
     pub index_built_percent: Option<u64>,
     /// The node is still building the indexes that it lost by a start or a full copy.
     pub is_restoring_indexes: bool,
+    /// The node has `search-indexes no` although there are indexes, or it cannot build one of them.
+    pub cannot_search: bool,
     /// The version of its program.
     pub version: String,
     /// The format level that it writes.

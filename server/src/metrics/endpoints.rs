@@ -172,6 +172,9 @@ impl Endpoints {
             ("/rollout", Some(node)) if node.is_restoring_indexes() => {
                 check(self.why_not_ready().or(Some("building its search indexes")))
             }
+            ("/rollout", Some(node)) if node.lacks_indexes_of_master() => {
+                check(self.why_not_ready().or(Some("unable to search, unlike its master")))
+            }
             ("/readyz" | "/rollout", _) => check(self.why_not_ready()),
             ("/writable", node) => check(self.why_not_ready().or_else(|| {
                 let node = node?;

@@ -89,6 +89,12 @@ impl Node {
         !self.is_sharded() && (is_off || self.search.indexes.has_too_large()) || self.is_restoring_indexes()
     }
 
+    /// Whether this node cannot search although its master can. A rolling update must stop here, or it would
+    /// take search from every member. If no member can search, the update may be what repairs that.
+    pub fn lacks_indexes_of_master(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.can_master_search()) && self.lacks_indexes()
+    }
+
     /// The state of this node's indexes, for the choice of a successor.
     pub(crate) fn own_indexes(&self) -> OwnIndexes {
         if !self.has_index_definitions() {

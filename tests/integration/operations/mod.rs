@@ -11,7 +11,7 @@ mod claims;
 mod obstacles;
 mod recovery;
 mod investigation;
-mod settings;
+pub mod settings;
 mod rolling_update;
 mod run_time;
 mod systemd;

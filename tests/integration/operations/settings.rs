@@ -11,7 +11,7 @@ use crate::tool::{assert_has, tool};
 
 const SUITE: Suite = crate::suite("settings").with_medium_timers();
 
-fn restart_with(node: &mut Node, options: &[&str]) {
+pub fn restart_with(node: &mut Node, options: &[&str]) {
     node.terminate();
     node.add_options(options);
     node.start();

@@ -12,6 +12,7 @@ use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
+use crate::operations::settings::restart_with;
 use crate::tool::{assert_has, tool};
 
 const PATHS: [&str; 3] = ["/readyz", "/rollout", "/writable"];
@@ -105,4 +106,28 @@ fn a_member_is_not_ready_while_only_its_own_path_to_the_master_loses_large_packe
     wait_until_only_unready(2);
     network.pass_large_packets(2).unwrap();
     set.wait_until("all to be ready again", TIMEOUT, || why_unready(&metrics));
+}
+
+#[test]
+fn a_rolling_update_stops_at_a_member_that_cannot_search_unless_none_can() {
+    let mut set = ReplicaSet::stopped(SUITE, "rollout-without-search", 3, &[]);
+    let metrics = start(&mut set);
+    assert_eq!(set.service_client(0).say("FT.CREATE shop SCHEMA kind TAG"), "OK");
+    set.wait_until_settled();
+    let [a, b, c] = [0, 1, 2].map(|member| set.nodes[member].address());
+    let check_restart = || tool(&format!("cluster check-restart {b} {a} {c}"));
+    let is_waiting =
+        |at| web::get_quickly(at, "/rollout").is_ok_and(|(_, said)| said.contains("unable to search"));
+
+    restart_with(&mut set.nodes[2], &["--search-indexes", "no"]);
+    set.wait_until("the update to stop", TIMEOUT, || (!is_waiting(metrics[2])).then(String::new));
+    set.wait_until_settled();
+    assert_eq!(web::get_quickly(metrics[2], "/readyz").unwrap().0, 200);
+    assert_has(&check_restart().unwrap_err(), &[&format!("while {c} is not healthy")]);
+
+    for member in [1, 0] {
+        restart_with(&mut set.nodes[member], &["--search-indexes", "no"]);
+        set.wait_until_settled();
+    }
+    set.wait_until("all to be ready", TIMEOUT, || why_unready(&metrics).or_else(|| check_restart().err()));
 }

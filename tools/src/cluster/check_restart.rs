@@ -174,7 +174,10 @@ pub(super) fn survey(addresses: &[String], login: &Login) -> Result<Option<Surve
 /// if the node answers.
 fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
     let unnamed = || cluster.nodes.iter().filter(|node| named.iter().all(|(_, id)| *id != Some(&node.id)));
-    let healthy = || cluster.nodes.iter().filter(|node| node.is_well && !node.lacks_new_connections);
+    let can_search = |node: &Node| node.stats.iter().all(|it| !it.safety.cannot_search);
+    let healthy = || {
+        cluster.nodes.iter().filter(|node| node.is_well && !node.lacks_new_connections && can_search(node))
+    };
     let is_well = |id: Option<&str>| healthy().any(|node| Some(&*node.id) == id);
     if let Some(node) = unnamed().find(|node| node.stats.is_some()) {
         let address = &node.address;

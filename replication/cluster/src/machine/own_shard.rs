@@ -172,6 +172,13 @@ impl Cluster {
         }
     }
 
+    /// Whether this node is a replica whose master runs, and does not report that it lacks search indexes.
+    pub fn can_master_search(&self, now_ms: u64) -> bool {
+        let master = self.registry.shard_of(self.me).map(|(_, own)| own.master).filter(|it| *it != self.me);
+        let report = master.and_then(|master| self.positions_if_healthy(now_ms, master));
+        report.is_some_and(|report| !report.link.restores_indexes)
+    }
+
     /// The positions that `node` last reported; `None` when it is suspected or was not heard lately.
     pub(super) fn positions_if_healthy(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
         let timeout_ms = self.node_timeout_ms();

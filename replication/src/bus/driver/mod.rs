@@ -205,6 +205,7 @@ impl Driver {
         self.status.awaits_third_clock.store(self.cluster.awaits_third_clock(), Ordering::Relaxed);
         self.ask_nodes_in_doubt();
         let now_ms = platform::now_ms();
+        self.status.can_master_search.store(self.cluster.can_master_search(now_ms), Ordering::Relaxed);
         if !self.cluster.is_copy() && now_ms.saturating_sub(self.last_slow_tick_ms) >= SLOW_TICK_MS {
             self.last_slow_tick_ms = now_ms;
             self.find_members(now_ms).await;

@@ -36,6 +36,7 @@ pub fn stats(own: &Fields) -> NodeStats {
             prefers_files: text("users_from_file") == "1",
             index_built_percent: number("index_built_percent"),
             is_restoring_indexes: text("indexes_restoring") == "1",
+            cannot_search: !text(&format!("{PROBLEM_PREFIX}index")).is_empty(),
             version: text("holdfast_version"),
             format_level: number("format_level").unwrap_or_default(),
             directory_format_level: number("format_level_of_directory").unwrap_or_default(),
