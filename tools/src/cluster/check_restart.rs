@@ -174,11 +174,6 @@ pub(super) fn survey(addresses: &[String], login: &Login) -> Result<Option<Surve
 /// if the node answers.
 fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
     let unnamed = || cluster.nodes.iter().filter(|node| named.iter().all(|(_, id)| *id != Some(&node.id)));
-    let can_search = |node: &Node| node.stats.iter().all(|it| !it.safety.cannot_search);
-    let healthy = || {
-        cluster.nodes.iter().filter(|node| node.is_well && !node.lacks_new_connections && can_search(node))
-    };
-    let is_well = |id: Option<&str>| healthy().any(|node| Some(&*node.id) == id);
     if let Some(node) = unnamed().find(|node| node.stats.is_some()) {
         let address = &node.address;
         let drain = if node.slots.is_empty() || node.is_of_replica_set {
@@ -214,18 +209,27 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
             node.address
         );
     }
-    let Some(first) = named.iter().position(|(_, id)| is_well(*id)) else { return Ok(()) };
-    // The nodes listed before the first healthy node are restarted first, and they may be the members that do
-    // not answer.
-    let silent_before = named[..first].iter().filter(|(_, id)| id.is_none()).count();
-    let later = named[first..].iter().find(|(_, id)| !is_well(*id)).map(|(address, _)| *address);
-    match later.or_else(|| unnamed().nth(silent_before).map(|node| node.address.as_str())) {
-        Some(unwell) => bail!(
-            "{} would be restarted while {unwell} is not healthy. Repair the unhealthy node first: holdfast status says how",
-            named[first].0
-        ),
-        None => Ok(()),
+    let is_well = |node: &Node| node.is_well && !node.lacks_new_connections;
+    let can_search = |node: &Node| is_well(node) && node.stats.iter().all(|it| !it.safety.cannot_search);
+    // A node that cannot search still holds data and votes. So it must not be restarted while another node is
+    // down, and the order is checked for each of the two abilities.
+    for is_able in [&is_well as &dyn Fn(&Node) -> bool, &can_search] {
+        let is_healthy =
+            |id: Option<&str>| cluster.nodes.iter().any(|node| Some(&*node.id) == id && is_able(node));
+        let Some(first) = named.iter().position(|(_, id)| is_healthy(*id)) else { continue };
+        // The nodes listed before the first healthy node are restarted first, and they may be the members
+        // that do not answer.
+        let silent_before = named[..first].iter().filter(|(_, id)| id.is_none()).count();
+        let later = named[first..].iter().find(|(_, id)| !is_healthy(*id)).map(|(address, _)| *address);
+        if let Some(unwell) = later.or_else(|| unnamed().nth(silent_before).map(|node| node.address.as_str()))
+        {
+            bail!(
+                "{} would be restarted while {unwell} is not healthy. Repair the unhealthy node first: holdfast status says how",
+                named[first].0
+            );
+        }
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -236,12 +240,22 @@ mod tests {
 
     /// Members a, b and c, of which `down` do not answer.
     fn refusal(down: &str, order: &str) -> String {
+        refusal_without_search("", down, order)
+    }
+
+    /// As [`refusal`], but the members in `unable` cannot search.
+    fn refusal_without_search(unable: &str, down: &str, order: &str) -> String {
+        let stats = |id: &str| {
+            let mut stats = NodeStats::default();
+            stats.safety.cannot_search = unable.contains(id);
+            stats
+        };
         let answers = |id: &&str| "abc".contains(id) && !down.contains(id);
         let node = |id: &str| Node {
             id: id.into(),
             address: id.into(),
             is_well: answers(&id),
-            stats: answers(&id).then(NodeStats::default),
+            stats: answers(&id).then(|| stats(id)),
             ..Node::default()
         };
         let cluster = ClusterState { nodes: ["a", "b", "c"].map(node).into(), ..ClusterState::default() };
@@ -278,6 +292,18 @@ mod tests {
         let cluster = ClusterState { nodes: ["a", "b"].map(node).into(), ..ClusterState::default() };
         let refusal = judge(&cluster, &[("a", Some("a")), ("b", Some("b"))]).unwrap_err().to_string();
         assert!(refusal.starts_with("a would be restarted while b is not healthy"), "{refusal}");
+    }
+
+    #[test]
+    fn a_node_that_cannot_search_is_restarted_after_those_that_are_down_and_before_all_others() {
+        for (unable, down, order) in [("a", "", "a b c"), ("abc", "", "c b a"), ("a", "c", "c a b")] {
+            assert_eq!(refusal_without_search(unable, down, order), "", "{unable}, {down}: {order}");
+        }
+        assert!(refusal_without_search("a", "", "b a c").starts_with("b would be restarted while a is"));
+        for unable in ["a", "ab"] {
+            let refusal = refusal_without_search(unable, "c", "a c b");
+            assert!(refusal.starts_with("a would be restarted while c is"), "{unable}: {refusal}");
+        }
     }
 
     #[test]
