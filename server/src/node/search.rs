@@ -335,6 +335,11 @@ impl Node {
                 break;
             }
         }
+        // Eviction need not make up at once for growth that has fitted below `maxmemory`. Otherwise the first
+        // write after `maxmemory` is lowered would evict as much as the indexes take.
+        if !self.is_over_memory(&self.config.snapshot()) {
+            self.take_index_growth_bytes();
+        }
         let is_starting = &self.search.is_starting;
         // A member that discards the end of its log reloads slots, and then builds all its indexes again.
         let reloads = self.store.slots().reloads();

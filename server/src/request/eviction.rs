@@ -347,6 +347,19 @@ mod tests {
     }
 
     #[test]
+    fn one_write_does_not_evict_for_the_indexes_that_fitted_before_maxmemory_was_lowered() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        client.call("FT.CREATE index SCHEMA kind TAG");
+        (0..1000).for_each(|key| drop(client.call(&format!("HSET {key} kind tea{key}"))));
+        while test.node.tend_indexes(&mut Default::default(), 1000) {}
+        let config = Config { maxmemory: 1, ..config_with(MaxmemoryPolicy::AllkeysRandom) };
+        let mut rng = fastrand::Rng::with_seed(1);
+        assert_eq!(make_room(&test.node, &config, 0, &mut Scratch::default(), &mut rng), Room::Enough);
+        assert!(client.call("DBSIZE").parse::<usize>().unwrap() >= 1000 - KEYS_PER_COMMAND);
+    }
+
+    #[test]
     fn a_partitioned_sorted_set_is_not_evicted() {
         let test = TestNode::standalone();
         let (member, now_ms) = (Directory::new(SetId(1)).to_member(), platform::wall_clock_ms());
