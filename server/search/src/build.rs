@@ -91,11 +91,14 @@ impl Indexes {
             && self.state.read().entries.values().any(|entry| matches!(entry.stage, Stage::TooLarge(_)))
     }
 
-    /// Whether the index with this name or alias waits for the builder.
+    /// The name of the index that this name or alias stands for now.
+    pub fn resolve(&self, name: &str) -> String {
+        self.state.read().definitions.resolve(name).into_owned()
+    }
+
+    /// Whether the index with this name waits for the builder.
     pub fn awaits_builder(&self, name: &str) -> bool {
-        let state = self.state.read();
-        let name = state.definitions.resolve(name);
-        state.awaits_builder(&name)
+        self.state.read().awaits_builder(name)
     }
 
     /// Whether an index that ignores writes should be built again.

@@ -135,8 +135,9 @@ impl Node {
     ) -> CommandResult {
         let done = self.search(session, call, run);
         if done == Err(RunAgain::IndexNotReady.into()) && call.data.has_changes() {
-            session.retry.awaited_index =
-                call.arguments.get(1).map(|name| String::from_utf8_lossy(name).into_owned());
+            // The request may have changed the alias itself, and the rollback will undo that.
+            let name = call.arguments.get(1).map(|name| String::from_utf8_lossy(name));
+            session.retry.awaited_index = name.map(|name| self.search.indexes.resolve(&name));
         }
         done
     }
@@ -608,6 +609,20 @@ mod tests {
         let alter = "redis.call('FT.ALTER','index','SCHEMA','ADD','kind','TAG');";
         assert!(matches!(client.request(&script(alter)), Outcome::Done));
         assert!(client.reply().to_short_text().contains("key"));
+    }
+
+    #[test]
+    fn a_script_that_has_added_an_alias_waits_for_the_index_of_that_alias() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        for command in ["SETRANGE large 2000000 x", "FT.CREATE index SCHEMA kind TAG"] {
+            client.call(command);
+        }
+        let script = "EVAL redis.call('FT.ALIASADD','live','index');redis.call('FT.SEARCH','live','*') 0";
+        block_on(async {
+            let Outcome::RetryAfter(end) = client.request(script) else { panic!("it does not wait") };
+            assert!(crate::platform::within_ms(200, end).await.is_none(), "the index is not built yet");
+        });
     }
 
     #[test]

@@ -200,7 +200,7 @@ pub struct RetryState {
     /// When the TIMEOUT of the next request's search runs out. It is set only while the retry deadline is
     /// set.
     pub search_deadline: Option<holdfast_search::Deadline>,
-    /// The name or alias of the index that a transaction or script could not search after it had written.
+    /// The name of the index that a transaction or script could not search after it had written.
     /// Each attempt costs a rollback, so the next attempt waits until that index is built.
     pub awaited_index: Option<String>,
     /// The next request's wait for long scripts. It is set only while the retry deadline is set.
