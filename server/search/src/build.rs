@@ -12,7 +12,7 @@ use holdfast_storage::slots::{LockedSlots, Slot};
 use crate::catalog::Catalog;
 use crate::document::{Document, StoredKey};
 use crate::indexes::{
-    Indexes, LargePostings, PENDING_BYTES_MAX, Pass, PassId, Position, Read, Shortage, Stage, State,
+    Entry, Indexes, LargePostings, PENDING_BYTES_MAX, Pass, PassId, Position, Read, Shortage, Stage, State,
     pending_bytes,
 };
 use crate::sources::Allowance;
@@ -222,7 +222,11 @@ impl Indexes {
             debug_assert_eq!(entry.stage, Stage::Building(walk.id));
             unfinished.extend(self.put(entry, &key, read, covering));
         }
-        while is_growing && self.index_bytes() > self.room_bytes() && self.abandon_largest(state, walk.id) {}
+        while is_growing
+            && self.index_bytes() > self.room_bytes()
+            && (self.leave_out_large_postings(state, walk.id) || self.abandon_largest(state, walk.id))
+        {
+        }
         match walk.next {
             Some(next) => {
                 state.passes.by_id.insert(walk.id, Pass { next, lsn: walk.lsn });
@@ -243,20 +247,29 @@ impl Indexes {
         outcome
     }
 
+    /// Makes room by building the indexes of a pass without [`LargePostings`]. Returns `false` if none of
+    /// them has such postings. This applies to all indexes of the pass, because an index that kept its
+    /// postings would take the memory that the others need when they are built again.
+    fn leave_out_large_postings(&self, state: &mut State, id: PassId) -> bool {
+        let is_member = |entry: &Entry| entry.stage == Stage::Building(id);
+        if !state.entries.values().any(|it| is_member(it) && it.large_postings == LargePostings::Allowed) {
+            return false;
+        }
+        for entry in state.entries.values_mut().filter(|entry| is_member(entry)) {
+            if std::mem::replace(&mut entry.large_postings, LargePostings::LeftOut) == LargePostings::Allowed
+            {
+                self.clear(entry, Stage::Suspended, &mut state.passes);
+            }
+        }
+        true
+    }
+
     /// Stops building the largest index of a pass, so that as many indexes as possible fit into memory.
-    /// Indexes with [`LargePostings`] go first, and are built again without those postings. Returns `false`
-    /// if all indexes of the pass are empty.
+    /// Returns `false` if all indexes of the pass are empty.
     fn abandon_largest(&self, state: &mut State, id: PassId) -> bool {
         let members = state.entries.values_mut().filter(|entry| entry.stage == Stage::Building(id));
-        let largest = members
-            .filter(|entry| entry.index.memory_bytes() > 0)
-            .max_by_key(|entry| (entry.large_postings == LargePostings::Allowed, entry.index.memory_bytes()));
-        let Some(entry) = largest else { return false };
-        if entry.large_postings == LargePostings::Allowed {
-            entry.large_postings = LargePostings::LeftOut;
-            self.clear(entry, Stage::Suspended, &mut state.passes);
-            return true;
-        }
+        let largest = members.max_by_key(|entry| entry.index.memory_bytes());
+        let Some(entry) = largest.filter(|entry| entry.index.memory_bytes() > 0) else { return false };
         entry.large_postings = LargePostings::NotNeeded;
         let (name, bytes, room_bytes) = (&entry.schema.name, self.index_bytes(), self.room_bytes());
         tracing::error!(name, bytes, room_bytes, "an index does not fit into memory, and answers no search");

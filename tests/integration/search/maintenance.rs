@@ -125,6 +125,26 @@ fn the_words_of_a_long_text_do_not_take_the_memory_that_a_build_needs_for_later_
 }
 
 #[test]
+fn the_words_of_a_long_text_do_not_take_the_memory_that_the_build_of_another_index_needs() {
+    let mut node = Node::temporary(SUITE.binary, &[]);
+    let mut client = node.client();
+    // The fields make each small key take about 10 KB in the index.
+    let fields = String::from_iter((0..255).map(|field| format!(" f{field} TAG")));
+    check(&mut client, &format!("FT.CREATE index PREFIX 2 key {{06S}}key SCHEMA body TEXT NOSTEM{fields}"));
+    check(&mut client, "FT.CREATE logs PREFIX 1 {06S}log SCHEMA body TEXT NOSTEM");
+    // These keys are in slot 0, so a build reads them first.
+    for (key, words) in [("{06S}key", 15_000), ("{06S}log", 70_000)] {
+        client.call(&["HSET", key, "body", &String::from_iter((0..words).map(|it| format!("w{it} ")))]);
+    }
+    check(&mut client, "EVAL for·i=1,4500·do·redis.call('HSET','key'..i,'body','w7')·end·return·1 0 => = 1");
+    node.kill();
+    node.add_options(&["--maxmemory", "16mb"]);
+    node.start();
+    check(&mut node.client(), "FT.SEARCH index w7 LIMIT 0 0 => = 4501");
+    check(&mut node.client(), "FT.SEARCH logs w7 LIMIT 0 0 => = 1");
+}
+
+#[test]
 fn one_text_under_many_indexes_disables_none_of_them() {
     let node = Node::temporary(SUITE.binary, &["--maxmemory", "16mb"]);
     let mut client = node.client();
