@@ -143,7 +143,7 @@ fn a_pipeline_is_held_back_while_its_replica_stands_still_and_other_clients_are_
 
 #[test]
 fn large_writes_of_many_connections_wait_for_the_replica_and_a_small_write_overtakes_them() {
-    const CONNECTIONS: usize = 20;
+    const CONNECTIONS: usize = 30;
     const VALUE_BYTES: usize = 400_000;
     let cluster = ClusterUnderTest::formed(SUITE, "bulk_queue", &[]);
     let master = cluster.master_of_slot(0, 0);
@@ -161,7 +161,15 @@ fn large_writes_of_many_connections_wait_for_the_replica_and_a_small_write_overt
         let (mut client, key) = (cluster.client(master), format!("{{{tag}}}:{number}"));
         let script = ["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "1", &key, &value];
         let set = ["SET", &key, &value];
-        client.send(if number.is_multiple_of(2) { &set } else { &script }).unwrap();
+        match number % 3 {
+            0 => client.send(&set).unwrap(),
+            1 => client.send(&script).unwrap(),
+            _ => {
+                assert!(client.call(&["MULTI"]).is_ok());
+                assert_eq!(client.call(&set).text(), "QUEUED");
+                client.send(&["EXEC"]).unwrap();
+            }
+        }
         client
     };
     let mut writers: Vec<_> = (0..CONNECTIONS).map(write).collect();
@@ -181,7 +189,7 @@ fn large_writes_of_many_connections_wait_for_the_replica_and_a_small_write_overt
 
     cluster.resume(replica);
     writers.push(other);
-    writers.iter_mut().for_each(|writer| assert!(writer.read().unwrap().is_ok()));
+    writers.iter_mut().for_each(|writer| assert_eq!(writer.read().unwrap().flat(), "OK"));
 }
 
 #[test]

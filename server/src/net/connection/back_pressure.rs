@@ -13,11 +13,12 @@ use std::io;
 use std::pin::pin;
 
 use holdfast_ids::Lsn;
-use holdfast_protocol::command_table::{CommandId, Flag};
+use holdfast_protocol::command_table::{CommandId, CommandSpec, Flag};
 use holdfast_protocol::resp::Arguments;
 
 use super::{Connection, SHARED_BYTES};
 use crate::call::dispatch::handler;
+use crate::client::session::Session;
 use crate::net::worker::Worker;
 use crate::platform;
 
@@ -38,12 +39,16 @@ pub(super) enum BulkWrites {
 
 impl BulkWrites {
     /// How many of a connection's `input_bytes` may run now. A write that ends after them has to wait in the
-    /// queue.
+    /// queue. The commands of an open transaction count as input, because they have not run yet.
     #[inline]
-    pub(super) fn allowed_bytes(self, worker: &Worker, input_bytes: usize) -> usize {
-        let must_queue =
-            input_bytes > ORDINARY_BYTES_MAX && self == Self::NotAdmitted && is_queue_needed(worker);
-        if must_queue { ORDINARY_BYTES_MAX } else { usize::MAX }
+    pub(super) fn allowed_bytes(self, worker: &Worker, session: &Session, input_bytes: usize) -> usize {
+        let transaction_bytes = session.transaction.as_ref().map_or(0, |it| it.queued_bytes);
+        let is_bulk = input_bytes + transaction_bytes > ORDINARY_BYTES_MAX;
+        if is_bulk && self == Self::NotAdmitted && is_queue_needed(worker) {
+            ORDINARY_BYTES_MAX.saturating_sub(transaction_bytes)
+        } else {
+            usize::MAX
+        }
     }
 }
 
@@ -65,11 +70,17 @@ fn is_backlog_too_long(worker: &Worker, awaited: Lsn) -> bool {
     })
 }
 
-/// Whether this request can add to the log.
+/// Whether this request can add to the log. The commands of a transaction do that only at its EXEC.
 #[cold]
-pub(super) fn may_write(request: Arguments<'_>) -> bool {
+pub(super) fn may_write(session: &Session, request: Arguments<'_>) -> bool {
     let Some(id) = request.first().and_then(|name| CommandId::lookup(name)) else { return false };
-    id.spec_for(request).has(Flag::Write) || handler(id).runs_writing_script()
+    let is_write = |id, spec: &CommandSpec| spec.has(Flag::Write) || handler(id).runs_writing_script();
+    match &session.transaction {
+        Some(transaction) => {
+            id == CommandId::Exec && transaction.queue.iter().any(|it| is_write(it.id, it.id.spec()))
+        }
+        None => is_write(id, id.spec_for(request)),
+    }
 }
 
 /// Waits until all earlier bulk writes of this worker have run, and the backlog has room. Small writes alone

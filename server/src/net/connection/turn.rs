@@ -40,7 +40,7 @@ impl Connection {
         output.begin_turn(self.worker.node.store.log().positions().written_lsn());
         let mut limits = scratch.request_limits(&self.session);
         let mut output_max = output_max(&self.session, scratch.config());
-        let allowed_bytes = bulk_writes.allowed_bytes(&self.worker, bytes.len());
+        let allowed_bytes = bulk_writes.allowed_bytes(&self.worker, &self.session, bytes.len());
         let mut consumed = 0;
         let mut batch = Batch::default();
         let reason = loop {
@@ -79,7 +79,7 @@ impl Connection {
                     }
                 },
             };
-            if consumed + length > allowed_bytes && may_write(arguments) {
+            if consumed + length > allowed_bytes && may_write(&self.session, arguments) {
                 break StopReason::BulkWrite(length);
             }
             let outcome = crate::request::run_request(
