@@ -187,9 +187,16 @@ fn large_writes_of_many_connections_wait_for_the_replica_and_a_small_write_overt
     drop(write(CONNECTIONS));
     wait_for_keys("the write of a client that has left is not delayed", admitted + 2);
 
+    // A client that sends nothing shows when `timeout` has run out. The clients in the queue are not idle.
+    let set_timeout = |seconds| assert!(cluster.ask(master, &["CONFIG", "SET", "timeout", seconds]).is_ok());
+    let mut idle = cluster.client(master);
+    set_timeout("1");
+    idle.read().unwrap_err();
+    set_timeout("0");
     cluster.resume(replica);
-    writers.push(other);
-    writers.iter_mut().for_each(|writer| assert_eq!(writer.read().unwrap().flat(), "OK"));
+    for writer in &mut writers[CONNECTIONS / 2..] {
+        assert_eq!(writer.read().unwrap().flat(), "OK");
+    }
 }
 
 #[test]

@@ -7,7 +7,8 @@
 //!
 //! The socket of a waiting client is not read, or only a little, so TCP slows the client down, too. Reading
 //! ahead would fill `client-query-buffer-limit` during a long bulk load. This cannot deadlock, because the
-//! wait ends when the log is committed, whether or not the client reads its replies.
+//! wait ends when the log is committed, whether or not the client reads its replies. A waiting client does not
+//! count as idle for `timeout`.
 
 use std::io;
 use std::pin::pin;
@@ -123,6 +124,7 @@ impl Connection {
         let began_ms = platform::monotonic_ms();
         while self.is_ahead_of_replicas() {
             sleep_between_checks(began_ms).await;
+            self.session.info.note_activity();
             self.check_connected()?;
         }
         Ok(())
@@ -139,14 +141,17 @@ impl Connection {
     pub(super) async fn wait_in_bulk_queue(&mut self, request_bytes: usize) -> io::Result<()> {
         let worker = self.worker.clone();
         let mut admission = pin!(wait_for_admission(&worker));
-        let unread_max = request_bytes + SHARED_BYTES;
+        // One more read must not exceed the limit, or the client would be disconnected.
+        let limit = worker.node.config.snapshot().client_query_buffer_limit;
+        let unread_max = (request_bytes + SHARED_BYTES).min(limit.saturating_sub(2 * SHARED_BYTES));
         while !self.input_is_over {
             let reads_ahead = self.unread.len() < unread_max;
+            self.session.info.note_activity();
             tokio::select! {
                 biased;
                 () = &mut admission => break,
                 happened = self.next_while_waiting(), if reads_ahead => happened?,
-                () = platform::sleep_ms(CHECK_AGAIN_MS.1), if !reads_ahead => self.check_connected()?,
+                () = platform::sleep_ms(CHECK_AGAIN_MS.1) => self.check_connected()?,
             }
         }
         Ok(())
