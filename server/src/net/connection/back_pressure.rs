@@ -134,7 +134,8 @@ impl Connection {
     /// waiting for anything else, so that the next client in the queue sees the longer backlog.
     ///
     /// A client that closes its side leaves the queue, and its write runs at once. Such a client may have
-    /// given up and reconnected, and its old write must not overwrite the newer ones much later.
+    /// given up and reconnected, and its old write must not overwrite the newer ones much later. The close
+    /// is not seen behind a long pipeline, so the writes of such a pipeline can still run late.
     ///
     /// # Errors
     /// When the client was killed, or nothing can be sent to it any more.
