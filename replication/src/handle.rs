@@ -286,15 +286,13 @@ impl Handle {
         self.status.set_memory_left(bytes);
     }
 
-    /// Notes what this node has sent in the last second, in bytes: to clients on other machines, and to its
-    /// replicas.
-    pub fn note_traffic(&self, to_clients: u64, to_replicas: u64) {
-        // Bytes that clients send to this node are not counted. Pipelined writes stay fast on a link that
-        // delays packets, so their volume would make such a faulty link look healthy.
+    /// Notes this node's traffic of the last second, in bytes: the load from clients on other machines, and
+    /// what it has sent to its replicas.
+    pub fn note_traffic(&self, of_clients: u64, to_replicas: u64) {
         let is_copying = self.status.replicas().iter().any(|replica| !replica.online);
         let is_migrating = self.status.migrations.list().iter().any(|migration| !migration.stage.is_over());
         let to_other_shards = self.status.migrated_bytes.swap(0, Ordering::Relaxed);
-        let bytes = to_clients + to_other_shards + if is_copying || is_migrating { to_replicas } else { 0 };
+        let bytes = of_clients + to_other_shards + if is_copying || is_migrating { to_replicas } else { 0 };
         self.status.sent_bytes_per_second.store(bytes, Ordering::Relaxed);
     }
 

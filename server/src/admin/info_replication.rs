@@ -153,7 +153,10 @@ pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
             "no replica answers, and large packets do not pass between this master and the other voters"
                 .to_owned()
         }
-        Culprit::FullLink => "its replies, a full copy or a slot migration fill its network link".to_owned(),
+        Culprit::FullLink => {
+            "its replies, many large requests, a full copy or a slot migration fill its network link"
+                .to_owned()
+        }
         Culprit::Backlog => "large values or migrating slots are slow to reach its replicas".to_owned(),
         Culprit::Connection => {
             "its connection to a replica is slow, although new connections are fast".to_owned()

@@ -222,8 +222,26 @@ fn sample(node: &Node, elapsed_ms: u64) {
     }
     if let Some(cluster) = &node.cluster {
         rates.remote_output.sample(stats.remote_output_bytes.get(), elapsed_ms);
-        cluster.note_traffic(rates.remote_output.per_second(), rates.stream_output.per_second());
+        let of_clients = rates.remote_output.per_second() + crowding_input(node, rates.input.per_second());
+        cluster.note_traffic(of_clients, rates.stream_output.per_second());
     }
+}
+
+/// How much of the clients' input counts as load on this machine's link. TCP shares a link equally among its
+/// connections, so many uploads at once crowd out the log and the tests of the link. The input of a few
+/// clients does not count: a pipeline stays fast on a link that delays packets, so its volume would make such
+/// a faulty link look healthy.
+fn crowding_input(node: &Node, bytes_per_second: u64) -> u64 {
+    const UPLOADS_MIN: usize = 8;
+    const UPLOAD_BYTES_MIN: usize = 8 << 10;
+    // A node with little input need not look at each of its clients.
+    if bytes_per_second < (UPLOADS_MIN * UPLOAD_BYTES_MIN) as u64 {
+        return 0;
+    }
+    let uploads = node.clients.all().into_iter().filter(|client| {
+        client.memory.query_buffer_bytes.load(Relaxed) > UPLOAD_BYTES_MIN && !client.is_on_this_machine()
+    });
+    if uploads.count() >= UPLOADS_MIN { bytes_per_second } else { 0 }
 }
 
 /// Evicts keys as `maxmemory-policy` says even while no client writes, because `maxmemory` may have been
@@ -365,5 +383,21 @@ mod tests {
             scrub_rest_ms(&ScrubStats { pass_bytes, unrepaired, ..ScrubStats::default() }, 10 << 20) / 1000
         };
         assert_eq!([(100 << 20, 0), (100 << 20, 1), (20 << 30, 0)].map(rest_s), [1014, 0, 0]);
+    }
+
+    #[cfg(not(feature = "simulation"))]
+    #[test]
+    fn only_the_uploads_of_many_clients_on_other_machines_count_as_load_on_the_link() {
+        let test = crate::node::testing::TestNode::standalone();
+        let connect = |ip: [u8; 4], unread_bytes| {
+            let client = test.node.clients.connect((ip, 1).into(), ([192, 0, 2, 1], 7000).into(), 0);
+            client.memory.query_buffer_bytes.store(unread_bytes, Relaxed);
+            crowding_input(&test.node, 1 << 20)
+        };
+        for _ in 0..7 {
+            let counted = [([192, 0, 2, 9], 100_000), ([192, 0, 2, 9], 100), ([127, 0, 0, 1], 100_000)];
+            assert_eq!(counted.map(|(ip, bytes)| connect(ip, bytes)), [0; 3]);
+        }
+        assert_eq!(connect([192, 0, 2, 9], 100_000), 1 << 20);
     }
 }

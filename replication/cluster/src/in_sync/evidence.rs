@@ -57,7 +57,7 @@ pub struct CommitDelays {
     /// The total duration of the slow disk operations that have ended since the last report.
     pub disk_pause_ms: u64,
     /// How much this node has sent to other machines in the last second: replies, full copies, and the data
-    /// of migrating slots.
+    /// of migrating slots. Requests count too, while many clients upload large ones at once.
     pub sent_bytes_per_second: u64,
     /// The end of this node's log.
     pub log_end: Lsn,

@@ -60,7 +60,7 @@ impl Culprit {
                  stopped. To continue with one copy of the data instead: CONFIG SET last-replica-wait 0"
             }
             Self::FullLink => {
-                "check whether slots are migrating. To find clients that fetch large replies, run COMMANDLOG GET 10 large-reply"
+                "check whether slots are migrating. To find clients that fetch or send large values, run COMMANDLOG GET 10 large-reply, or large-request"
             }
             Self::Backlog => {
                 "check whether slots are migrating. To find clients that write large values, run COMMANDLOG GET 10 large-request"
