@@ -75,12 +75,15 @@ impl GrayFailure {
 
     /// How soon the node's slots must be served again, by itself or by another node, if nothing else goes
     /// wrong. The node timeout is a second here, a lagging replica is dropped after two, and a thread counts
-    /// as hanging after five. A master that reaches none of several replicas waits for ten.
+    /// as hanging after five. A master that reaches none of its replicas waits for ten, whether it has one
+    /// replica or several.
     pub fn served_after(&self, node: usize, layout: Layout) -> Duration {
-        let is_peer = |other: &usize| *other != node && layout.home(*other) == layout.home(node);
+        let is_peer = |other: &usize| {
+            *other != node && !layout.is_witness(*other) && layout.home(*other) == layout.home(node)
+        };
         let peers: Vec<usize> = (0..layout.nodes()).filter(is_peer).collect();
         Duration::from_secs(match self {
-            Self::Apart(from) if peers.len() > 1 && peers.iter().all(|peer| from.contains(peer)) => 14,
+            Self::Apart(from) if peers.iter().all(|peer| from.contains(peer)) => 14,
             Self::WorkersHang => 9,
             _ => 5,
         })
