@@ -93,12 +93,23 @@ impl Network {
         is_free
     }
 
-    /// Ends a hold: what was held arrives.
+    /// Ends a hold: what was held arrives. Cuts that have begun during the hold stay. Otherwise the end of
+    /// such a cut would remove the entry of a later hold, and that hold would last forever.
     pub fn end_hold(&mut self, sim: &Sim<'_>, a: &str, b: &str) {
-        if self.faults.get(&(a.to_owned(), b.to_owned())).is_some_and(|held| held[0] == LinkFault::Held) {
-            self.faults.remove(&(a.to_owned(), b.to_owned()));
-            sim.release(a, b);
-            sim.repair(a, b);
+        let link = (a.to_owned(), b.to_owned());
+        let Some(faults) = self.faults.get_mut(&link).filter(|faults| faults[0] == LinkFault::Held) else {
+            return;
+        };
+        faults.remove(0);
+        if faults.is_empty() {
+            self.faults.remove(&link);
+        }
+        sim.release(a, b);
+        sim.repair(a, b);
+        for (from, to) in [(a, b), (b, a)] {
+            if self.faults.contains_key(&(from.to_owned(), to.to_owned())) {
+                sim.partition_oneway(from, to);
+            }
         }
     }
 }
