@@ -39,6 +39,8 @@ mod turn;
 mod waiting;
 /// Slows bulk loads down to what the replicas can take.
 mod back_pressure;
+/// Decides which writes wait in the worker's queue, and when they may run.
+mod bulk_queue;
 /// A blocked request, until its reply is on its way.
 mod blocked;
 /// Sends the psync stream to a psync replica.
@@ -48,7 +50,7 @@ mod observations;
 /// A session that moves between the members of a replica set.
 mod moving;
 
-use back_pressure::BulkWrites;
+use bulk_queue::BulkWrites;
 use unread::Unread;
 
 /// How many bytes of buffer space each read gets while an incomplete request is buffered. The value is

@@ -6,7 +6,7 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::{Batch, ReplyWriter};
 use holdfast_storage::slots::prefetch_batch::{MemberArgs, Members, prefetch_members};
 
-use super::back_pressure::{BulkWrites, may_write};
+use super::bulk_queue::{BulkWrites, may_write};
 use super::{Connection, SHARED_BYTES, StopReason, output_max};
 use crate::client::client_memory;
 use crate::client::message_queue::must_pause;
