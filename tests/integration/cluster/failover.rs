@@ -349,12 +349,13 @@ fn a_log_tail_that_no_replica_has_is_quarantined_when_its_master_returns() {
         cluster_view::info_number(cluster.nodes[master].port, "master_repl_offset").expect("it answers");
     cluster.pause(replica);
     // More data than sockets buffer for a process that does not read. None of these writes may be
-    // acknowledged. Each has a client of its own, because a pipeline would be held back.
-    let value = vec![b'x'; 1 << 20];
+    // acknowledged. Each has a client of its own, and a short request, because pipelines and large requests
+    // would be held back.
+    let script = "return redis.call('SET', KEYS[1], string.rep('x', 1048576))";
     let mut clients: Vec<_> = (0..32).map(|_| cluster.client(master)).collect();
     for (number, client) in clients.iter_mut().enumerate() {
         let key = format!("{tag}{number}");
-        client.send(&[b"SET".as_slice(), key.as_bytes(), &value]).expect("the master takes it");
+        client.send(&["EVAL", script, "1", &key]).expect("the master takes it");
     }
     cluster.wait_until("the master to log all of it", TIMEOUT, || {
         let end =
