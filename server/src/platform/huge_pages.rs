@@ -17,8 +17,11 @@ static IS_FRAGMENTED: AtomicBool = AtomicBool::new(false);
 
 /// Forbids new huge pages for the rest of the process's life. The kernel forms a huge page from any range in
 /// which a single page is in use, so it would fill the memory again that defragmentation has freed.
+///
+/// A process that has never been large still gets huge pages later, because the buffers of one large command
+/// are enough to make a small process look fragmented.
 pub fn forbid_because_of_fragmentation() {
-    IS_FRAGMENTED.store(true, Relaxed);
+    IS_FRAGMENTED.fetch_or(platform::resident_memory().bytes >= LARGE_BYTES, Relaxed);
     if let Err(error) = platform::allow_huge_pages(false) {
         tracing::debug!(%error, "could not turn transparent huge pages off for this process");
     }
