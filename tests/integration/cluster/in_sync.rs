@@ -274,12 +274,12 @@ fn timed_an_unacknowledged_write_at_a_replaced_master_gets_an_error_and_is_kept_
     let mut clients: Vec<_> = (0..32).map(|_| cluster.client(master)).collect();
     cluster.pause(replica);
     // More data than sockets buffer for a process that does not read. Each write has a client of its own,
-    // because a pipeline would be held back.
-    let value = vec![b'x'; 1 << 20];
+    // and a short request, because pipelines and large requests would be held back.
+    let script = "return redis.call('SET', KEYS[1], string.rep('x', 1048576))";
     for (number, client) in clients.iter_mut().enumerate() {
         client.set_timeout(TIMEOUT);
         let key = format!("{key}{number}");
-        client.send(&[b"SET".as_slice(), key.as_bytes(), &value]).expect("the master takes it");
+        client.send(&["EVAL", script, "1", &key]).expect("the master takes it");
     }
     cluster.wait_until("the master to log all of it", TIMEOUT, || {
         let end = number("master_repl_offset");
