@@ -286,8 +286,8 @@ impl Handle {
         self.status.set_memory_left(bytes);
     }
 
-    /// Notes this node's traffic of the last second, in bytes: the load from clients on other machines, and
-    /// what it has sent to its replicas.
+    /// Notes this node's traffic of the last second, in bytes. `of_clients` is the load that clients on other
+    /// machines put on the link. `to_replicas` is the size of the messages that were sent to the replicas.
     pub fn note_traffic(&self, of_clients: u64, to_replicas: u64) {
         let is_copying = self.status.replicas().iter().any(|replica| !replica.online);
         let is_migrating = self.status.migrations.list().iter().any(|migration| !migration.stage.is_over());

@@ -2,7 +2,7 @@
 //! uncommitted log is above its limit:
 //!
 //! * A client with an uncommitted request runs no further request. This holds back one pipelining client.
-//! * *Bulk writes*, which are large values or long pipelines, wait in a queue and run one client at a time.
+//! * *Bulk writes*, which are large values, pipelines or transactions, run one client at a time.
 //!   Without the queue, each connection of a large pool could add one bulk write to the backlog.
 //!
 //! The socket of a waiting client is not read, or only a little, so TCP slows the client down, too. Reading
@@ -51,9 +51,9 @@ impl Connection {
     /// Waits in the queue with a bulk write of `request_bytes`. The caller must then run the write without
     /// waiting for anything else, so that the next client in the queue sees the longer backlog.
     ///
-    /// A client that closes its side leaves the queue, and its write runs at once. Such a client may have
-    /// given up and reconnected, and its old write must not overwrite the newer ones much later. The close
-    /// is not seen behind a long pipeline, so the writes of such a pipeline can still run late.
+    /// If a client closes its connection, its write leaves the queue and runs at once. The client may have
+    /// timed out and reconnected, and its old write must not overwrite its newer writes much later. A long
+    /// pipeline can still run late, because the node sees the close only after it has read all input.
     ///
     /// # Errors
     /// When the client was killed, or nothing can be sent to it any more.

@@ -150,9 +150,9 @@ impl PartitionedSet {
     pub async fn judge(self: Rc<Self>, mut caller: Caller) -> Verdict {
         let (names, mut complaints) = (self.names.borrow().clone(), self.complaints.borrow().clone());
         let (Some(one), Some(other)) = (names.first(), names.last()) else { return (complaints, 0) };
-        // A change that its client has given up may still be under way, and can arrive seconds later on a
-        // connection that was held up. So the count and the ranks are compared only with a list that is the
-        // same before and after them. Each list is checked by itself, too, so a change needs an explanation.
+        // A write whose client has timed out can still arrive seconds later. So the count and the ranks are
+        // compared only with a list of members that is the same before and after they are read. Each list is
+        // also checked against the clients' histories, so only such a late write can explain a difference.
         sleep(Duration::from_secs(1)).await;
         let mut before = self.list_members(one, &mut caller, &mut complaints).await;
         loop {
