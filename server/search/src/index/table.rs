@@ -77,7 +77,9 @@ impl Shared {
     /// Returns the documents with these numbers. It uses two short loops instead of one, so that the cache
     /// misses overlap.
     pub fn all_documents(&self, numbers: &RoaringBitmap) -> Vec<&Document> {
-        let chunks = Vec::from_iter(self.chunks(numbers.iter()));
+        // Decoding a bitmap in bulk is faster than iterating over it.
+        let mut decoded = vec![0; numbers.len() as usize];
+        let chunks = Vec::from_iter(self.chunks(numbers.iter().next_many(&mut decoded).iter().copied()));
         chunks.into_iter().map(|(number, chunk)| item_in(chunk, number)).collect()
     }
 }
