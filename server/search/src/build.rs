@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_storage::slots::{LockedSlots, Slot};
+use holdfast_storage::types::ValueRef;
+use holdfast_storage::types::prefetch::prefetch_all;
 
 use crate::catalog::Catalog;
 use crate::document::{Document, StoredKey};
@@ -23,6 +25,8 @@ const KEYS_PER_VISIT: usize = if cfg!(test) { 2 } else { 64 };
 const VISITS_PER_KEY: usize = 8;
 /// Making this many bytes of documents counts as one visit. So does each word of a text.
 const BYTES_PER_VISIT: usize = 1024;
+/// The builder prefetches this much of a JSON document. The processor prefetches the rest while it is read.
+const PREFETCHED_BYTES: usize = 256;
 
 /// One thread's work on a pass.
 struct Walk {
@@ -188,15 +192,24 @@ impl Indexes {
         *visits += 1;
         walk.lsn = walk.lsn.max(slot.newest_lsn());
         let mut outcome = Ok(());
-        let cursor =
-            slot.keyspace(DatabaseId::ZERO).scan(at.cursor, KEYS_PER_VISIT, |key, value, expiry_ms| {
-                if outcome.is_ok() {
-                    *visits += walk.read(StoredKey { key, value, expiry_ms });
-                    if walk.found_bytes > PENDING_BYTES_MAX {
-                        outcome = self.add_found(walk);
-                    }
+        let keyspace = slot.keyspace(DatabaseId::ZERO);
+        // The text of a document is two pointers away from its key. In this short loop, the cache misses of
+        // all keys overlap.
+        keyspace.scan(at.cursor, KEYS_PER_VISIT, |_, value, _| {
+            if let ValueRef::Json(json) = value
+                && let Some(text) = json.as_block()
+            {
+                prefetch_all(&text.as_bytes()[..text.len().min(PREFETCHED_BYTES)]);
+            }
+        });
+        let cursor = keyspace.scan(at.cursor, KEYS_PER_VISIT, |key, value, expiry_ms| {
+            if outcome.is_ok() {
+                *visits += walk.read(StoredKey { key, value, expiry_ms });
+                if walk.found_bytes > PENDING_BYTES_MAX {
+                    outcome = self.add_found(walk);
                 }
-            });
+            }
+        });
         walk.next = match cursor {
             0 => SlotId::new(at.slot.number() + 1).map(|slot| Position { slot, cursor }),
             _ => Some(Position { cursor, ..at }),

@@ -105,7 +105,7 @@ struct Update<'c> {
 
 /// The updates for the first keys of a list, and the keys that have not been read yet.
 struct Batch<'c> {
-    updates: Vec<Update<'c>>,
+    updates: SmallVec<Update<'c>, 1>,
     unread: &'c [ChangedKey<'c>],
 }
 
@@ -135,7 +135,7 @@ impl Indexer for Indexes {
         }
         debug_assert_eq!(state.catalog.schemas.len(), state.entries.len());
         if new_definitions.is_some() || !Arc::ptr_eq(&catalog, &state.catalog) {
-            batch = Batch { updates: Vec::new(), unread: keys };
+            batch = Batch { updates: SmallVec::new(), unread: keys };
         }
 
         // Step 3: change the contents of the indexes.
@@ -267,7 +267,7 @@ impl Indexes {
         indexes_per_key: usize,
         locked: Option<&State>,
     ) -> Batch<'c> {
-        let mut updates = Vec::new();
+        let mut updates = SmallVec::new();
         let mut bytes = 0;
         while bytes < PENDING_BYTES_MAX
             && let Some(&ChangedKey { key, keyspace, .. }) = keys.split_off_first()

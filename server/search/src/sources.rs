@@ -49,7 +49,7 @@ pub(crate) enum Source<'v> {
     Missing,
     HashField(&'v [u8]),
     /// The values that the field's path selects. There is at least one.
-    Json(Vec<JsonRef<'v>>),
+    Json(SmallVec<JsonRef<'v>, 1>),
 }
 
 /// One [`Source`] for each field of an index.
@@ -155,7 +155,8 @@ impl<'v> Allowance<'v> {
     fn find(&mut self, schema: &'v Schema) -> Option<Sources<'v>> {
         let sources = schema.fields.iter().map(|field| match (self.value, &field.path) {
             (ValueRef::Json(json), Some(path)) => {
-                let values = path.values(json.root(), &mut self.paths).ok()?;
+                let mut values = SmallVec::new();
+                path.for_each_value(json.root(), &mut self.paths, |value| values.push(value)).ok()?;
                 Some(if values.is_empty() { Source::Missing } else { Source::Json(values) })
             }
             (ValueRef::Hash(hash), _) => {

@@ -49,6 +49,11 @@ impl Json {
             Node::Wide(wide) => Form::Wide(wide),
         })
     }
+
+    /// The document's text, if the document is small enough to be stored as one block.
+    pub fn as_block(&self) -> Option<&str> {
+        if let Node::Block(text) = &*self.0 { Some(text) } else { None }
+    }
 }
 
 impl Text {

@@ -19,7 +19,7 @@ thread_local! {
 pub(super) struct Touched {
     /// The changed keys; a key may be listed several times. The number with each key gives the order of one
     /// command's changes across all its slots.
-    pub keys: Vec<(u64, Box<[u8]>)>,
+    pub keys: smallvec::SmallVec<(u64, Box<[u8]>), 2>,
     /// Any key may have changed.
     pub is_replaced: bool,
     /// [`DatabaseId::INDEXES`] has changed.

@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use smallvec::SmallVec;
+
 use super::syntax::{Filter, Operand, Path, PathError, Segment, Selector};
 use crate::edit::Step;
 use crate::text::Number;
@@ -67,11 +69,24 @@ impl Path {
         budget: &mut Budget,
     ) -> Result<Vec<JsonRef<'d>>, PathError> {
         let mut found = Vec::new();
-        Walk { root, budget, steps: Vec::new() }.visit(&self.segments, root, &mut |_, value| {
-            found.push(value);
-            size_of::<JsonRef<'_>>()
-        })?;
+        self.for_each_value(root, budget, |value| found.push(value))?;
         Ok(found)
+    }
+
+    /// Passes each of the [`Self::values`] to `keep`. The budget is charged for storing them.
+    ///
+    /// # Errors
+    /// When the budget does not suffice.
+    pub fn for_each_value<'d>(
+        &'d self,
+        root: JsonRef<'d>,
+        budget: &mut Budget,
+        mut keep: impl FnMut(JsonRef<'d>),
+    ) -> Result<(), PathError> {
+        Walk { root, budget, steps: SmallVec::new() }.visit(&self.segments, root, &mut |_, value| {
+            keep(value);
+            size_of::<JsonRef<'_>>()
+        })
     }
 
     /// As [`Self::values`], but also returns the location of each value.
@@ -84,7 +99,7 @@ impl Path {
         budget: &mut Budget,
     ) -> Result<Vec<Match<'d>>, PathError> {
         let mut found = Vec::new();
-        Walk { root, budget, steps: Vec::new() }.visit(&self.segments, root, &mut |steps, value| {
+        Walk { root, budget, steps: SmallVec::new() }.visit(&self.segments, root, &mut |steps, value| {
             found.push(Match { steps: steps.to_vec(), value });
             // The caller will compare the member names in the locations of the matches. That work is deducted
             // from the budget only for very long names.
@@ -99,7 +114,7 @@ impl Path {
 struct Walk<'d, 'b> {
     root: JsonRef<'d>,
     budget: &'b mut Budget,
-    steps: Vec<Step<'d>>,
+    steps: SmallVec<Step<'d>, 4>,
 }
 
 /// A callback that receives a match, and returns how many bytes of memory the match has cost.
