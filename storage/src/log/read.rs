@@ -70,8 +70,10 @@ impl Log {
         let mut is_divided = group_size == 0;
         let mut wanted = available.min(max_bytes.max(RECORD_HEADER_SIZE));
         loop {
+            let known = wanted.min(out.len() - start);
             out.resize(start + wanted, 0);
-            file.read_exact_at(&mut out[start..], offset).map_err(|error| fail(offset, error.to_string()))?;
+            file.read_exact_at(&mut out[start + known..], offset + known as u64)
+                .map_err(|error| fail(offset, error.to_string()))?;
             let whole = whole_groups(&out[start..]);
             if whole > 0 {
                 out.truncate(start + whole);

@@ -10,7 +10,7 @@ use super::state::{Received, Store};
 use super::waiting_records::{Batch, Unapplied, WaitingRecords};
 use crate::log::format::{RECORD_HEADER_SIZE, RecordFault, claimed_header, decode_record};
 use crate::log::{AppendError, RecordKind, group_length, whole_records};
-use crate::mutation::check_known;
+use crate::mutation::{Mutation, check_known};
 use crate::platform::{clock, threads};
 use crate::slots::ReplayError;
 use crate::slots::prefetch_batch::PrefetchBatch;
@@ -35,18 +35,26 @@ const SLOT_TIMEOUT: Duration = Duration::from_millis(20);
 /// Maximum number of bytes of records that are applied immediately. Applying more would take longer than
 /// clients that write to the master should wait.
 const QUICK_BYTES_MAX: usize = 512 << 10;
+/// The value of a string is only copied, which is at least this many times as fast as applying other records.
+const COPY_SPEEDUP: usize = 8;
 
 /// Checks that this version can apply the records, which begin at `at`. A record that it cannot apply must be
 /// neither logged nor acknowledged. Returns whether the records can be applied within a few milliseconds. The
 /// log checks the records for damage afterwards.
 fn inspect(mut at: Lsn, mut records: &[u8]) -> Result<bool, ReceiveError> {
-    let mut are_quick = records.len() <= QUICK_BYTES_MAX && threads::apply_delay().is_zero();
+    let mut are_quick = threads::apply_delay().is_zero();
+    let mut weighted_bytes = records.len();
+    let mut weigh = |mutation: &Mutation<'_>| {
+        are_quick &= !mutation.may_take_long();
+        if let Mutation::SetString { value, .. } = mutation {
+            weighted_bytes -= value.len() - value.len() / COPY_SPEEDUP;
+        }
+    };
     while let Some((header, length)) = claimed_header(records)
         && let Some((record, rest)) = records.split_at_checked(length)
     {
         if header.kind == RecordKind::Mutations
-            && let Err(error) =
-                check_known(&record[RECORD_HEADER_SIZE..], |it| are_quick &= !it.may_take_long())
+            && let Err(error) = check_known(&record[RECORD_HEADER_SIZE..], &mut weigh)
             && decode_record(record, at).is_ok()
         {
             return Err(ReceiveError::Newer(at, error.to_string()));
@@ -55,7 +63,7 @@ fn inspect(mut at: Lsn, mut records: &[u8]) -> Result<bool, ReceiveError> {
     }
     match decode_record(records, at) {
         Err(fault @ RecordFault::Unknown { .. }) => Err(ReceiveError::Newer(at, fault.to_string())),
-        _ => Ok(are_quick),
+        _ => Ok(are_quick && weighted_bytes <= QUICK_BYTES_MAX),
     }
 }
 

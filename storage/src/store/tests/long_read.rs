@@ -102,11 +102,13 @@ fn a_long_read_on_a_replica_does_not_hold_up_its_masters_log() {
 fn a_long_record_is_in_the_log_before_it_is_applied() {
     let shard = Shard::new();
     shard.replica.mark_complete().unwrap();
-    shard.set("short", "value");
+    shard.set("only copied", &"x".repeat(1 << 20));
     shard.send();
     assert!(shard.are_equal());
     let before = shard.replica.applied_lsn();
-    shard.set("{tag}long", &"x".repeat(600 << 10));
+    let bytes = vec![b'x'; 600 << 10];
+    let key = b"{tag}long"[..].into();
+    shard.mutate(&[Mutation::SpliceString { key, offset: 0, bytes: bytes[..].into() }]);
     shard.send();
     assert_eq!(shard.replica.applied_lsn(), before);
     shard.replica.apply_all().unwrap();
