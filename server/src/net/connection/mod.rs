@@ -317,6 +317,7 @@ impl Connection {
                 StopReason::NeedInput => {
                     self.session.info.memory.query_buffer_bytes.store(self.unread.len(), Ordering::Relaxed);
                     if !self.unread.is_empty() {
+                        self.unread.expect(self.parser.announced_length());
                         self.session.info.note_activity();
                     }
                     self.check_query_buffer()?;

@@ -40,13 +40,18 @@ impl Unread {
 
     /// Adds bytes that were read into another buffer.
     pub fn keep(&mut self, bytes: &[u8]) {
-        // This many bytes are taken to be the beginning of a long request. Reserving room for more saves
-        // reads and copies.
-        const LONG_BYTES: usize = 32 << 10;
-        if self.bytes.is_empty() && bytes.len() >= LONG_BYTES {
-            self.bytes.reserve(4 * bytes.len());
-        }
         self.bytes.extend_from_slice(bytes);
+    }
+
+    /// Makes room for an incomplete request that will have at least `length` bytes, so that the request is not
+    /// copied while it arrives. The client must have sent a fair part of what it announces.
+    pub fn expect(&mut self, length: usize) {
+        const ANNOUNCED_PER_RECEIVED: usize = 32;
+        /// A longer request grows by doubling, so that the limits on input notice it before it takes memory.
+        const BYTES_MAX: usize = 2 << 20;
+        if (self.len() + 1..=BYTES_MAX.min(ANNOUNCED_PER_RECEIVED * self.len())).contains(&length) {
+            self.bytes.reserve(length - self.len() + super::READ_BYTES);
+        }
     }
 
     /// Marks `bytes` at the front as run. Consumed bytes are removed only once they outnumber the remaining
@@ -79,5 +84,16 @@ mod tests {
         }
         assert!(unread.is_empty());
         assert_eq!(unread.bytes.capacity(), 0, "an idle connection has no memory for input");
+    }
+
+    #[test]
+    fn memory_is_reserved_only_for_a_request_of_which_a_fair_part_has_arrived() {
+        for (received, length, is_reserved) in
+            [(64 << 10, 1 << 20, true), (100, 1 << 20, false), (1 << 20, 8 << 20, false)]
+        {
+            let mut unread = Unread::of(vec![0; received]);
+            unread.expect(length);
+            assert_eq!(unread.bytes.capacity() >= length, is_reserved, "{received} of {length}");
+        }
     }
 }
