@@ -373,9 +373,9 @@ impl Stream {
         self.check_still_master()?;
         let encode = |out: &mut bytes::BytesMut| {
             let before = out.len();
-            message.encode_into(out)?;
-            self.sender.replicas.count_sent(out.len() - before);
-            Ok(())
+            let rest = message.encode_into(out)?;
+            self.sender.replicas.count_sent(out.len() - before + rest.len());
+            Ok(rest)
         };
         writer.send_with(encode).await
     }

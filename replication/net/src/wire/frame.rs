@@ -224,22 +224,23 @@ impl Decoder for FrameCodec {
 }
 
 impl FrameCodec {
-    /// Appends a frame to `out`. `write` appends the body itself, so that a long one is not copied. After an
-    /// error `out` is as before.
+    /// Appends the beginning of a frame to `out`. `write` appends the beginning of the body, and returns the
+    /// rest of the body, which the caller must send next. So a long body is not copied. After an error `out` is
+    /// as before.
     ///
     /// # Errors
     /// Those of `write`, and when the body is too long.
-    pub fn encode_with<E: From<FrameError>>(
+    pub fn encode_with<'b, E: From<FrameError>>(
         &mut self,
         out: &mut BytesMut,
-        write: impl FnOnce(&mut BytesMut) -> Result<(), E>,
-    ) -> Result<(), E> {
+        write: impl FnOnce(&mut BytesMut) -> Result<&'b [u8], E>,
+    ) -> Result<&'b [u8], E> {
         let start = out.len();
         out.put_bytes(0, FRAME_HEADER_SIZE);
-        let written = write(out).and_then(|()| {
+        let written = write(out).and_then(|rest| {
             let (head, body) = out[start..].split_at_mut(FRAME_HEADER_SIZE);
-            head.copy_from_slice(&self.header(body.len())?);
-            Ok(())
+            head.copy_from_slice(&self.header(body.len() + rest.len())?);
+            Ok(rest)
         });
         if written.is_err() {
             out.truncate(start);
@@ -268,10 +269,9 @@ impl<B: AsRef<[u8]>> Encoder<B> for FrameCodec {
 
     fn encode(&mut self, body: B, out: &mut BytesMut) -> Result<(), FrameError> {
         let body = body.as_ref();
-        self.encode_with(out, |out| {
-            out.put_slice(body);
-            Ok(())
-        })
+        out.put_slice(&self.header(body.len())?);
+        out.put_slice(body);
+        Ok(())
     }
 }
 

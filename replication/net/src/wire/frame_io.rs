@@ -145,18 +145,19 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         }
     }
 
-    /// As [`Self::send`], with a body that `write` appends to the buffer it gets.
+    /// As [`Self::send`], with a body that consists of what `write` appends to the buffer it gets, followed
+    /// by what `write` returns.
     ///
     /// # Errors
     /// As [`Self::send`], and those of `write`: nothing was sent then.
-    pub async fn send_with<E: From<FrameError>>(
+    pub async fn send_with<'b, E: From<FrameError>>(
         &mut self,
-        write: impl FnOnce(&mut BytesMut) -> Result<(), E>,
+        write: impl FnOnce(&mut BytesMut) -> Result<&'b [u8], E>,
     ) -> Result<(), E> {
         self.framed.clear();
-        self.codec.encode_with(&mut self.framed, write)?;
-        platform::probe::frame_sent(self.framed.len());
-        self.stream.write_all(&self.framed).await.map_err(FrameError::Io)?;
+        let rest = self.codec.encode_with(&mut self.framed, write)?;
+        platform::probe::frame_sent(self.framed.len() + rest.len());
+        self.stream.write_all_buf(&mut Buf::chain(&self.framed[..], rest)).await.map_err(FrameError::Io)?;
         self.stream.flush().await.map_err(FrameError::Io)?;
         if self.framed.capacity() > KEPT_BYTES_MAX {
             self.framed = BytesMut::new();
@@ -200,8 +201,8 @@ mod tests {
         let sender = async move {
             let mut writer = FrameWriter::new(near, FrameKind::LogStream);
             let write = |out: &mut BytesMut| {
-                out.extend_from_slice(&long);
-                Ok::<_, FrameError>(())
+                out.extend_from_slice(&long[1..]);
+                Ok::<_, FrameError>(&long[..1])
             };
             writer.send_with(write).await.unwrap();
             writer.send(short).await.unwrap();

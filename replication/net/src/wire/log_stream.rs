@@ -15,7 +15,7 @@
 
 use std::borrow::Cow;
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::body::{self, BodyError};
@@ -206,12 +206,27 @@ impl<'a> Message<'a> {
         body::encode(self)
     }
 
-    /// Encodes the message and appends it to `out`.
+    /// Appends the beginning of the encoded message to `out`, and returns the rest. The rest is the log's bytes
+    /// in a [`Self::Chunk`], which need not be copied, and is empty for other messages.
     ///
     /// # Errors
     /// As [`Self::encode`].
-    pub fn encode_into(&self, out: &mut BytesMut) -> Result<(), BodyError> {
-        body::encode_into(self, out)
+    pub fn encode_into(&self, out: &mut BytesMut) -> Result<&[u8], BodyError> {
+        /// The marker of MessagePack's `bin 32`, which is used for more than 65,535 bytes.
+        const BIN_32: u8 = 0xc6;
+        /// The encoding of no bytes: the marker of `bin 8`, and the length.
+        const NO_BYTES: [u8; 2] = [0xc4, 0];
+        if let Self::Chunk { epoch, at, committed_lsn, ref bytes } = *self
+            && let Ok(length @ 0x1_0000..) = u32::try_from(bytes.len())
+        {
+            body::encode_into(&Self::Chunk { epoch, at, committed_lsn, bytes: Cow::Borrowed(&[]) }, out)?;
+            assert!(out.ends_with(&NO_BYTES), "the log's bytes are the last field of a chunk");
+            out.truncate(out.len() - NO_BYTES.len());
+            out.put_u8(BIN_32);
+            out.put_u32(length);
+            return Ok(bytes);
+        }
+        body::encode_into(self, out).map(|()| &[][..])
     }
 
     /// Decodes the one message that `bytes` hold.
@@ -321,6 +336,17 @@ mod tests {
             panic!("they are borrowed");
         };
         assert_eq!(bytes.as_ptr_range().end, body.as_ptr_range().end);
+    }
+
+    #[test]
+    fn a_long_chunk_is_encoded_without_a_copy_and_to_the_usual_bytes() {
+        for length in [0, 65_535, 65_536, 1 << 20] {
+            let message = Message::Chunk { epoch: 1, at: 2, committed_lsn: 3, bytes: vec![9; length].into() };
+            let mut beginning = BytesMut::new();
+            let rest = message.encode_into(&mut beginning).unwrap();
+            assert_eq!(rest.len(), if length > 65_535 { length } else { 0 });
+            assert_eq!([&beginning[..], rest].concat(), message.encode().unwrap());
+        }
     }
 
     #[test]
