@@ -27,7 +27,8 @@ const SHORT: [Suite; 3] = [
     ("redis tests/test_bloom.py -k test_bf_", 5),
     ("- checkpointer.py", 60),
 ];
-const LONG: [Suite; 4] = [
+const LONG: [Suite; 5] = [
+    ("redis tests/test_asyncio/test_bloom.py -k test_bf_", 10),
     ("fakeredis test/test_stack/test_bloomfilter.py -m real -k not·_cf", 31),
     ("fakeredis test/test_stack -m real -k json", 202),
     ("redis-om tests_sync --ignore=tests_sync/test_cli_migrate.py", 280),
