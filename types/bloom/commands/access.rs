@@ -8,6 +8,10 @@ use crate::extension_types;
 
 /// The most items in one command. This bounds the command's record, which has 16 bytes for each new item.
 const ITEMS_MAX: usize = 1 << 20;
+/// The most items in one command, multiplied by the layers of its filter. Each item is looked up in every
+/// layer, so this bounds how long the command holds its slot. A filter whose layers double in capacity has
+/// fewer than 32 layers, and so takes [`ITEMS_MAX`] items.
+const LAYER_LOOKUPS_MAX: usize = 32 * ITEMS_MAX;
 
 /// The filter at `key`, if the key exists.
 ///
@@ -20,6 +24,27 @@ pub(super) fn filter<'d>(data: &'d LockedSlots<'_>, key: &[u8]) -> CommandResult
         )),
         filter => Ok(filter),
     }
+}
+
+/// Like [`filter`], for a command that looks up or adds `item_count` items.
+///
+/// # Errors
+/// Also when the filter has too many layers for that many items.
+pub(super) fn filter_for_items<'d>(
+    data: &'d LockedSlots<'_>,
+    key: &[u8],
+    item_count: usize,
+) -> CommandResult<Option<&'d Filter>> {
+    let filter = filter(data, key)?;
+    let layers = filter.map_or(0, |filter| filter.layers().len());
+    if item_count * layers > LAYER_LOOKUPS_MAX {
+        let items_max = LAYER_LOOKUPS_MAX / layers;
+        let text = format!(
+            "ERR the filter has {layers} layers, so one command may have at most {items_max} items: send several commands"
+        );
+        return Err(CommandError::OwnLimit(text.into()));
+    }
+    Ok(filter)
 }
 
 /// The error for a missing key.

@@ -5,7 +5,7 @@ use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::types::extension_types::ExtensionType;
 
-use super::access::{filter, not_found};
+use super::access::{filter, filter_for_items, not_found};
 use crate::context::DataContext;
 
 /// BF.EXISTS key item
@@ -18,7 +18,7 @@ pub fn exists(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// BF.MEXISTS key item …
 pub fn mexists(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let filter = filter(data, arguments[1])?;
+    let filter = filter_for_items(data, arguments[1], arguments.len() - 2)?;
     reply.array(arguments.len() - 2);
     for item in &arguments[2..] {
         reply.boolean(filter.is_some_and(|filter| filter.contains(item)));

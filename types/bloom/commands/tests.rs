@@ -91,6 +91,23 @@ fn bad_arguments_are_refused_before_a_filter_is_created() {
 }
 
 #[test]
+fn a_filter_with_many_layers_takes_fewer_items_in_one_command() {
+    let mut tester = CommandTester::new(Protocol::Resp2);
+    let items = String::from_iter((0..1024).map(|item| format!(" {item}")));
+    tester.run(&format!("BF.INSERT f CAPACITY 1 EXPANSION 1 ITEMS{items}"));
+    tester.run_dialogue("BF.INFO f FILTERS => [1024]");
+    // The last item is in the layer that a lookup reads first, so the test is quick.
+    let most = " 1023".repeat(32_768);
+    for command in ["BF.MEXISTS f", "BF.MADD f", "BF.INSERT f ITEMS"] {
+        assert!(tester.run(&format!("{command}{most}")).to_short_text().starts_with('['), "{command}");
+        assert_eq!(
+            tester.run(&format!("{command}{most} 1023")).to_short_text(),
+            "ERR the filter has 1024 layers, so one command may have at most 32768 items: send several commands"
+        );
+    }
+}
+
+#[test]
 fn resp3_gets_booleans_and_maps() {
     let mut tester = CommandTester::new(Protocol::Resp3);
     tester.run_dialogue(

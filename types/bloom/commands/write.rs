@@ -7,7 +7,7 @@ use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::slots::LockedSlots;
 
-use super::access::{check_item_count, filter, not_found};
+use super::access::{check_item_count, filter_for_items, not_found};
 use super::options::Creation;
 use crate::context::DataContext;
 use crate::extension_types;
@@ -87,7 +87,7 @@ fn add_items(
 ) -> CommandResult<Vec<Answer>> {
     check_item_count(items.len())?;
     check_memory(data, items.len() * Plan::ELEMENT_BYTES)?;
-    let plan = match (filter(data, key)?, creation) {
+    let plan = match (filter_for_items(data, key, items.len())?, creation) {
         (Some(filter), _) => Plan::add(filter, items),
         (None, Some(creation)) => {
             Plan::create(creation.settings(), creation.first_capacity(), items).map_err(too_large)?
