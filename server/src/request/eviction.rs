@@ -8,9 +8,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use holdfast_commands::partitioned_set::is_partitioned;
-use holdfast_ids::{DATABASE_COUNT_MAX, DatabaseId, SlotId};
-use holdfast_storage::keyspace::KeyUsage;
+use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_storage::keyspace::{Among, KeyUsage};
 use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::slots::prefetch_batch::{Draw, prefetch_draws};
 use holdfast_storage::slots::{MigrationPhase, Scratch, Slot, SlotCounts, Slots};
 use smallvec::SmallVec;
 
@@ -190,21 +191,30 @@ fn sample(
         let counts = slots.counts(database);
         if policy.is_volatile() { &counts.volatile } else { &counts.keys }
     };
-    let databases = (0..DATABASE_COUNT_MAX as u8).map(DatabaseId);
-    let totals = databases.map(|database| (database, counts_of(database).total()));
+    let totals = slots.used_databases().map(|database| (database, counts_of(database).total()));
     let totals: SmallVec<(DatabaseId, u64), 4> = totals.filter(|(_, total)| *total > 0).collect();
     let all: u64 = totals.iter().map(|(_, total)| total).sum();
-    let draw = |_| {
+    let mut next_draw = || {
         let mut rank = rng.u64(..all.max(1));
         let (database, _) = *totals
             .iter()
             .find(|(_, total)| rank.checked_sub(*total).inspect(|left| rank = *left).is_none())?;
-        let (id, _) = counts_of(database).locate(rank)?;
-        let mut found = None;
-        slots.with_if_unlocked(id, |slot| found = draw_from(id, slot, database, policy, now_ms, rng));
-        found
+        let (slot, _) = counts_of(database).locate(rank)?;
+        Some(Draw { slot, database, rng: rng.fork() })
     };
-    let mut drawn = SmallVec::from_iter((0..count + FAILED_DRAWS_MAX).filter_map(draw).take(count));
+    let mut drawn = SmallVec::new();
+    let mut draws_left = count + FAILED_DRAWS_MAX;
+    while let missing @ 1.. = draws_left.min(count - drawn.len()) {
+        draws_left -= missing;
+        let draws: SmallVec<Draw, 5> = (0..missing).filter_map(|_| next_draw()).collect();
+        // Without this, waiting for memory takes nearly half the time of a pipelined SET that evicts.
+        prefetch_draws(slots, &draws, among(policy));
+        for Draw { slot: id, database, mut rng } in draws {
+            slots.with_if_unlocked(id, |slot| {
+                drawn.extend(draw_from(id, slot, database, policy, now_ms, &mut rng));
+            });
+        }
+    }
     if !drawn.is_empty() {
         return Ok(drawn);
     }
@@ -240,13 +250,12 @@ fn draw_from(
         // The slot belongs to another shard, or soon will.
         return None;
     }
-    let keyspace = slot.keyspace(database);
-    let usage = if policy.is_volatile() {
-        keyspace.random_volatile_usage(rng, now_ms)?
-    } else {
-        keyspace.random_usage(rng, now_ms)?
-    };
+    let usage = slot.keyspace(database).random_usage(among(policy), rng, now_ms)?;
     Some(Candidate { slot: id, database, worth: worth_of(usage, policy)?, key: usage.key().into() })
+}
+
+fn among(policy: MaxmemoryPolicy) -> Among {
+    if policy.is_volatile() { Among::Volatile } else { Among::All }
 }
 
 /// How much a key is worth keeping; `None` if the policy must not evict the key.

@@ -1,7 +1,11 @@
 //! The keys of one slot in one database: lookup, expiry, memory. Only `apply` changes them.
 
+/// Draws random keys.
+mod random;
 /// Moves a keyspace to newly allocated memory.
 mod relocate;
+
+pub use random::Among;
 
 use crate::mutation::Expiry;
 use crate::types::deferred_free::{DEFER_BYTES_MIN, free_later, free_slot_later};
@@ -209,25 +213,6 @@ impl Keyspace {
     /// How the key has been used; `None` when it is missing or has expired.
     pub fn usage(&self, key: &[u8], now_ms: u64) -> Option<KeyUsage<'_>> {
         self.live_entry(key, now_ms).map(KeyUsage)
-    }
-
-    /// A random key that has not expired, each equally likely; `None` when 100 draws found only expired ones.
-    pub fn random_key(&self, rng: &mut fastrand::Rng, now_ms: u64) -> Option<&[u8]> {
-        self.random_usage(rng, now_ms).map(KeyUsage::key)
-    }
-
-    /// Like [`Self::random_key`], and tells how the key has been used.
-    pub fn random_usage(&self, rng: &mut fastrand::Rng, now_ms: u64) -> Option<KeyUsage<'_>> {
-        const DRAWS: usize = 100;
-        let draw = |_| self.keys.random(rng).filter(|entry| is_live(entry, now_ms));
-        if self.is_empty() { None } else { (0..DRAWS).find_map(draw).map(KeyUsage) }
-    }
-
-    /// A random key that has an expiry and has not expired, each equally likely.
-    pub fn random_volatile_usage(&self, rng: &mut fastrand::Rng, now_ms: u64) -> Option<KeyUsage<'_>> {
-        let expiries = self.key_expiries()?;
-        let live = expiries.rank(|(at_ms, _)| *at_ms <= now_ms)..expiries.len();
-        Some(KeyUsage(self.entry_of_expiry(expiries.get(rng.choice(live)?)?)))
     }
 
     /// Calls `show` with about `count` keys from `cursor` on, including expired ones; see [`Table::scan`].

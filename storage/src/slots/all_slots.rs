@@ -256,6 +256,11 @@ impl Slots {
         &self.totals.databases[usize::from(database.0)]
     }
 
+    /// The clients' databases, up to the highest one that has ever had a key.
+    pub fn used_databases(&self) -> impl Iterator<Item = DatabaseId> + use<> {
+        self.totals.used_databases()
+    }
+
     /// Number of keys of a database, and how many of them expire.
     pub fn counts_of(&self, database: DatabaseId) -> (u64, u64) {
         let counts = self.counts(database);

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
-use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
+use holdfast_ids::{DATABASE_COUNT_MAX, DatabaseId, Lsn, SLOT_COUNT, SlotId};
 
 use crate::keyspace::Keyspace;
 use crate::platform::locks::{Mutex, RwLock, RwLockReadGuard};
@@ -38,15 +38,19 @@ impl SlotCounts {
         self.total.load(Ordering::Relaxed).max(0) as u64
     }
 
-    /// Changes the count of a slot, which the caller has locked.
-    fn change(&self, id: SlotId, before: u32, now: u32) {
+    /// Changes the count of a slot, which the caller has locked. Calls `on_first_key` before the first key
+    /// of all slots is counted.
+    fn change(&self, id: SlotId, before: u32, now: u32, on_first_key: impl FnOnce()) {
         if now == before {
             return;
         }
-        let parts = self.parts.get_or_init(|| Parts {
-            groups: (0..GROUP).map(|_| AtomicU64::new(0)).collect(),
-            slots: (0..SLOT_COUNT).map(|_| AtomicU32::new(0)).collect(),
-            occupied: (0..usize::from(SLOT_COUNT) / WORD).map(|_| AtomicU64::new(0)).collect(),
+        let parts = self.parts.get_or_init(|| {
+            on_first_key();
+            Parts {
+                groups: (0..GROUP).map(|_| AtomicU64::new(0)).collect(),
+                slots: (0..SLOT_COUNT).map(|_| AtomicU32::new(0)).collect(),
+                occupied: (0..usize::from(SLOT_COUNT) / WORD).map(|_| AtomicU64::new(0)).collect(),
+            }
         });
         let added = i64::from(now) - i64::from(before);
         parts.slots[id.index()].store(now, Ordering::Release);
@@ -106,6 +110,8 @@ pub struct DatabaseCounts {
 /// The counts of all databases.
 pub(super) struct Totals {
     pub(super) databases: Box<[DatabaseCounts]>,
+    /// The highest of the clients' databases that has ever had a key.
+    highest_used: AtomicU8,
     /// The newest LSN at which a slot lost its last key of a database. A reply that skips empty slots reveals
     /// that they are empty, so such a reply waits for this LSN.
     pub(super) emptied_lsn: AtomicU64,
@@ -121,6 +127,7 @@ impl Default for Totals {
         let databases = (0..=DatabaseId::SYSTEM.0).map(|_| DatabaseCounts::default()).collect();
         Self {
             databases,
+            highest_used: AtomicU8::new(0),
             emptied_lsn: AtomicU64::new(0),
             changing: RwLock::new(()),
             unfinished: Mutex::default(),
@@ -129,6 +136,11 @@ impl Default for Totals {
 }
 
 impl Totals {
+    /// See [`super::Slots::used_databases`].
+    pub(super) fn used_databases(&self) -> impl Iterator<Item = DatabaseId> + use<> {
+        (0..=self.highest_used.load(Ordering::Relaxed)).map(DatabaseId)
+    }
+
     /// Until the returned guard is dropped, all changes of the counts appear to
     /// [`super::Slots::with_settled_counts`] as one atomic change. `parts` is the number of slots or
     /// databases that change.
@@ -167,8 +179,12 @@ impl Totals {
             self.emptied_lsn.fetch_max(lsn.0, Ordering::Relaxed);
         }
         let counts = &self.databases[usize::from(database.0)];
-        counts.keys.change(id, before.keys, now.keys);
-        counts.volatile.change(id, before.volatile, now.volatile);
+        counts.keys.change(id, before.keys, now.keys, || {
+            if usize::from(database.0) < DATABASE_COUNT_MAX {
+                self.highest_used.fetch_max(database.0, Ordering::Relaxed);
+            }
+        });
+        counts.volatile.change(id, before.volatile, now.volatile, || ());
         if now.with_volatile_fields != before.with_volatile_fields {
             let added = i64::from(now.with_volatile_fields) - i64::from(before.with_volatile_fields);
             counts.with_volatile_fields.fetch_add(added, Ordering::Relaxed);
@@ -209,7 +225,7 @@ mod tests {
         let numbers = [0, 1, 63, 64, 127, 128, 129, 255, 256, 9000, SLOT_COUNT - 129, SLOT_COUNT - 1];
         for _ in 0..500 {
             let (id, now) = (SlotId::new(rng.choice(numbers).unwrap()).unwrap(), rng.u32(..3));
-            counts.change(id, model.insert(id, now).unwrap_or(0), now);
+            counts.change(id, model.insert(id, now).unwrap_or(0), now, || ());
             let keys = model.iter().flat_map(|(&id, &count)| (0..count as usize).map(move |rank| (id, rank)));
             assert!((0..).map_while(|rank| counts.locate(rank)).eq(keys.clone()));
             assert_eq!(counts.total(), keys.clone().count() as u64);
