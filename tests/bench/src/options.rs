@@ -51,7 +51,8 @@ pub struct Options {
     /// Measure only these sections of --all, separated by commas, and print the report
     #[arg(long, value_delimiter = ',')]
     pub section: Vec<String>,
-    /// Measure only these rows of the section front, large, many-nodes or replica-set, separated by commas
+    /// Measure only these rows of the section eviction, front, large, many-nodes or replica-set, separated by
+    /// commas
     #[arg(long, value_delimiter = ',')]
     pub rows: Vec<String>,
     /// Directory for report.md and its plots; --all writes there (default: target/report), --section only if

@@ -56,7 +56,7 @@ fn the_servers_can_be_measured_as_cluster_nodes() {
 
 /// Every section, in parts that run side by side. Most of the time they wait for redis-server, which
 /// takes two seconds until it serves as a cluster node.
-const PARTS: [&[&str]; 8] = [
+const PARTS: [&[&str]; 9] = [
     &["single", "pipelined", "workers", "always", "always-reads"],
     &["in-sync", "restart", "checkpoint", "replica"],
     &["growth", "shapes", "applications", "partitioned", "import"],
@@ -65,6 +65,7 @@ const PARTS: [&[&str]; 8] = [
     &["large"],
     &["documents"],
     &["many-nodes"],
+    &["eviction"],
 ];
 
 fn sections_run(part: usize) {
@@ -81,6 +82,8 @@ fn sections_run(part: usize) {
         // The others install faiss, or wait for a failover.
         "documents" => &["--rows", "whole,field,indexed"],
         "many-nodes" => &["--rows", "6"],
+        // Each policy starts five servers.
+        "eviction" => &["--rows", "volatile-lru"],
         _ => &[],
     };
     let text = bench(&[&options[..], &["--peer", "redis"], rows].concat());
@@ -131,6 +134,11 @@ fn documents_are_measured_at_a_tiny_size() {
 #[test]
 fn a_cluster_in_three_zones_is_measured_at_a_tiny_size() {
     sections_run(7);
+}
+
+#[test]
+fn eviction_is_measured_at_a_tiny_size() {
+    sections_run(8);
 }
 
 #[test]

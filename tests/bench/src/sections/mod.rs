@@ -35,6 +35,8 @@ mod partitioned;
 mod import;
 /// A replica set: failures, forwarding, job queues.
 mod replica_set;
+/// Eviction: hit rates and processor time.
+mod eviction;
 /// Keys as large as the memory, and millions of keys.
 mod large;
 /// JSON and search.
@@ -89,6 +91,7 @@ pub const SECTIONS: &[Section] = &[
     },
     Section { name: "import", title: "Moving in", run: import::ways_in },
     Section { name: "replica-set", title: "A replica set", run: replica_set::rows },
+    Section { name: "eviction", title: "Eviction", run: eviction::policies },
     Section { name: "large", title: "The day of the backlog", run: large::rows },
     Section { name: "documents", title: "JSON and search", run: documents::rows },
     Section { name: "shapes", title: "Shapes of work", run: shapes::table },
