@@ -124,8 +124,7 @@ impl Values {
     pub fn set(&mut self, name: &str, text: &str) -> Result<(&'static Directive, bool), String> {
         let index = find(name).ok_or_else(|| "unknown".to_owned())?;
         let directive = &DIRECTIVES[index];
-        // Do not answer OK if another eviction policy would be used than the one that was requested.
-        let other = stand_in(&[name.to_owned(), text.to_owned()]).filter(|_| directive.name == "log-format");
+        let other = stand_in(&[name.to_owned(), text.to_owned()]);
         let text =
             directive.kind.normalize(&directive.kind.split(other.unwrap_or(text)), &self.texts[index])?;
         let changed = self.texts[index] != text;

@@ -7,6 +7,7 @@ use crate::config::value_kind::ValueKind;
 const STREAMED: &str =
     "replicas are served from the shard's log, so there is no replication backlog and no RDB transfer";
 const ONE_ADDRESS: &str = "clients and nodes use the same announced address, which is set with cluster-announce-ip, -port and -hostname";
+const OWN_GOSSIP: &str = "holdfast has its own gossip, which needs no tuning";
 const OWN_MIGRATION: &str = "holdfast has its own slot migration, which needs no tuning";
 
 directives! {
@@ -160,7 +161,11 @@ directives! {
     memory("cluster-slot-migration-handoff-max-lag-bytes", "1048576").not_needed(OWN_MIGRATION),
     integer("cluster-slot-migration-write-pause-timeout", 0, i64::MAX, "10000").not_needed(OWN_MIGRATION),
     count("cluster-slot-migration-log-max-len", "1000").not_needed(OWN_MIGRATION),
+    count("cluster-slot-migration-max-archived-tasks", "32").not_needed(OWN_MIGRATION),
+    count("cluster-slot-migration-sync-buffer-drain-timeout", "60000").not_needed(OWN_MIGRATION),
     text("slot-migration-max-failover-repl-bytes", "0").not_needed(OWN_MIGRATION),
+    count("cluster-ping-interval", "0").not_needed(OWN_GOSSIP),
+    integer("cluster-message-gossip-perc", 1, 100, "10").not_needed(OWN_GOSSIP),
     memory("cluster-link-sendbuf-limit", "0").not_needed("the cluster bus limits its buffers automatically"),
     flag("cluster-allow-pubsubshard-when-down", "yes")
         .not_needed("requests for shard channels are refused with CLUSTERDOWN while the cluster is down"),
@@ -224,6 +229,7 @@ directives! {
     memory("repl-backlog-size", "1048576").not_needed(STREAMED),
     memory("replica-full-sync-buffer-limit", "0").not_needed(STREAMED),
     flag("dual-channel-replication-enabled", "no").not_needed(STREAMED),
+    flag("repl-rdb-channel", "yes").not_needed(STREAMED),
     integer("repl-backlog-ttl", 0, i64::MAX, "3600").not_needed(STREAMED),
     flag("repl-disable-tcp-nodelay", "no").not_needed(STREAMED),
     flag("repl-diskless-sync", "yes").not_needed(STREAMED),

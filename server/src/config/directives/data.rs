@@ -103,6 +103,7 @@ directives! {
         .note("Only in holdfast."),
     flag("rdbcompression", "yes").not_needed(LOG_INSTEAD),
     flag("rdbchecksum", "yes").fixed().not_needed(LOG_INSTEAD),
+    memory("loading-process-events-interval-bytes", "2097152").not_needed(LOG_INSTEAD),
     row("rdb-version-check", ValueKind::OneOf(&["strict", "relaxed"]), "strict").not_needed(LOG_INSTEAD),
     flag("rdb-del-sync-files", "no").not_needed(LOG_INSTEAD),
     flag("rdb-save-incremental-fsync", "yes").not_needed(LOG_INSTEAD),
@@ -129,6 +130,7 @@ directives! {
     /// decreases. 0 means that the counter never decreases.
     lfu_decay_time: i64 = count("lfu-decay-time", "1"),
     integer("active-expire-effort", 1, 10, "1").not_needed("expiry adapts itself"),
+    flag("lazyexpire-nested-arbitrary-keys", "yes").not_needed("SCAN and RANDOMKEY skip expired keys, and never delete them"),
     flag("lazyfree-lazy-eviction", "no").not_needed(NO_LAZY),
     flag("lazyfree-lazy-expire", "no").not_needed(NO_LAZY),
     flag("lazyfree-lazy-server-del", "no").not_needed(NO_LAZY),

@@ -59,8 +59,11 @@ pub fn is_user(name: &str) -> bool {
     name.eq_ignore_ascii_case("user")
 }
 
-/// Values of Valkey or Redis that holdfast lacks: the directive, the value, and what is used instead.
-const STAND_INS: [[&str; 3]; 2] = [["log-format", "legacy", "text"], ["log-format", "logfmt", "text"]];
+/// Values of Valkey or Redis that holdfast lacks: the directive, its values, and what is used instead.
+const STAND_INS: [(&str, &[&str], &str); 2] = [
+    ("log-format", &["legacy", "logfmt"], "text"),
+    ("cluster-slot-stats-enabled", &["cpu", "net", "mem"], "yes"),
+];
 
 /// The directives without effect whose absence changes what applications or scripts of an operator see. If
 /// one of them is set to another value than its default, the node warns at startup.
@@ -99,9 +102,11 @@ pub fn is_noticeable(directive: &Directive) -> bool {
 
 /// The substitute for the value in `line`, if holdfast does not support that value.
 pub fn stand_in(line: &[String]) -> Option<&'static str> {
-    let [name, value] = line else { return None };
-    let fits = |row: &&[&str; 3]| name.eq_ignore_ascii_case(row[0]) && value.eq_ignore_ascii_case(row[1]);
-    STAND_INS.iter().find(fits).map(|row| row[2])
+    let (name, rest) = line.split_first()?;
+    let (_, values, substitute) = STAND_INS.iter().find(|row| name.eq_ignore_ascii_case(row.0))?;
+    let mut words = rest.iter().flat_map(|text| text.split_whitespace()).peekable();
+    let is_listed = |word: &str| values.iter().any(|value| word.eq_ignore_ascii_case(value));
+    (words.peek().is_some() && words.all(is_listed)).then_some(*substitute)
 }
 
 #[cfg(test)]

@@ -38,7 +38,8 @@ directives! {
     /// Maximum number of entries in the log of commands with large replies.
     commandlog_large_reply_max_len: u64 = integer("commandlog-large-reply-max-len", 0, i64::MAX, "128"),
     /// Whether CLUSTER SLOT-STATS shows memory, time and traffic of each slot, besides its number of keys.
-    cluster_slot_stats_enabled: bool = flag("cluster-slot-stats-enabled", "no"),
+    cluster_slot_stats_enabled: bool = flag("cluster-slot-stats-enabled", "no")
+        .note("Redis's values `cpu`, `net` and `mem` are treated as `yes`."),
     count("slowlog-entry-max-argc", "32").not_needed(SLOWLOG_ENTRY),
     memory("slowlog-entry-max-string-len", "128").not_needed(SLOWLOG_ENTRY),
     /// An event is recorded if its latency is at least this many milliseconds. 0 disables the recording.

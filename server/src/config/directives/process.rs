@@ -8,6 +8,7 @@ use crate::config::value_kind::ValueKind;
 
 const SYSTEMD: &str = "systemd supervises the process, and is notified when NOTIFY_SOCKET is set";
 const THREADS: &str = "set the CPU affinity with systemd (CPUAffinity=) or taskset";
+const COPIES: &str = "holdfast decides by itself which values it copies into a reply";
 const PREFETCH: &str = "holdfast always prefetches the keys of up to 16 requests";
 
 directives! {
@@ -35,6 +36,9 @@ directives! {
     text("syslog-facility", "local0").fixed().not_needed("there is no syslog output"),
     flag("crash-log-enabled", "yes").not_needed("a panic is always logged"),
     flag("crash-memcheck-enabled", "yes").not_needed("a panic is always logged"),
+    flag("use-exit-on-panic", "no").not_needed("a panic always ends the process in the same way"),
+    flag("enable-debug-assert", "no").not_needed("assertions are chosen when holdfast is built"),
+    text("debug-context", "").not_needed("the report of a panic has no field for it"),
     flag("always-show-logo", "no").fixed().not_needed("there is no logo"),
     flag("set-proc-title", "yes").fixed().not_needed("the command line already identifies the process"),
     text("proc-title-template", "{title} {listen-addr} {server-mode}")
@@ -60,6 +64,10 @@ directives! {
             replies for many clients with one system call. Otherwise, or with `no`, it sends them one by \
             one. `io_uring_workers` in INFO shows how many workers use io_uring."),
     flag("io-threads-do-reads", "no").fixed().not_needed("every worker thread reads requests, runs them and writes the replies"),
+    flag("io-threads-always-active", "no").not_needed("every worker thread serves its own clients"),
+    count("min-io-threads-avoid-copy-reply", "7").not_needed(COPIES),
+    count("min-string-size-avoid-copy-reply", "16384").not_needed(COPIES),
+    count("min-string-size-avoid-copy-reply-threaded", "65536").not_needed(COPIES),
     count("prefetch-batch-max-size", "16").not_needed(PREFETCH),
     count("lookahead", "16").not_needed(PREFETCH),
     text("server_cpulist", "").alias("server-cpulist").fixed().not_needed(THREADS),

@@ -68,6 +68,20 @@ fn the_directives_of_valkey_9_and_redis_8_are_accepted_with_a_note() {
 }
 
 #[test]
+fn any_list_of_the_slot_statistics_of_redis_enables_all_of_them() {
+    for value in ["mem", "cpu NET", "\"cpu net\""] {
+        let (_directory, path) = written(&format!("cluster-slot-stats-enabled {value}\n"));
+        assert!(load(&[&path]).unwrap().snapshot().cluster_slot_stats_enabled, "{value}");
+    }
+    let config = load(&[]).unwrap();
+    for value in ["", "cpu disk"] {
+        assert!(set(&config, &[("cluster-slot-stats-enabled", value)]).is_err(), "{value}");
+    }
+    set(&config, &[("cluster-slot-stats-enabled", "cpu net")]).unwrap();
+    assert!(config.snapshot().cluster_slot_stats_enabled);
+}
+
+#[test]
 fn a_rewrite_replaces_the_lines_of_users() {
     let (_directory, path) = written("requirepass abc\nuser default on >abc ~* &* +@all\n");
     let config = load(&[&path]).unwrap();
