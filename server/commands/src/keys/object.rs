@@ -3,13 +3,10 @@
 use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::help;
-use holdfast_storage::types::{StringRef, ValueRef, last_use};
+use holdfast_storage::types::last_use;
 
 use crate::context::{CommandResult, DataContext};
 use crate::partitioned_set::is_partitioned;
-
-/// The reference count that Redis reports for its shared small integers.
-const SHARED_REFERENCES: i64 = i32::MAX as i64;
 
 /// OBJECT ENCODING|REFCOUNT|IDLETIME|FREQ key, OBJECT HELP
 pub fn object(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -33,10 +30,8 @@ pub fn object(context: &mut DataContext<'_, '_>) -> CommandResult {
             let encoding = data.keyspace(key).encoding(key, data.now_ms());
             reply.bulk_or_null(encoding.map(str::as_bytes));
         }
-        b"refcount" => reply.integer(match value {
-            ValueRef::String(StringRef::Int(0..10_000)) => SHARED_REFERENCES,
-            _ => 1,
-        }),
+        // No two keys share a value, as in Redis 8 and Valkey 9.
+        b"refcount" => reply.integer(1),
         b"idletime" => reply.count(data.keyspace(key).idle_seconds(key, data.now_ms()).unwrap_or(0) as usize),
         _ if last_use::is_counted() => {
             reply.count(data.keyspace(key).frequency(key, data.now_ms()).unwrap_or(0).into());

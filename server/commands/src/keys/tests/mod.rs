@@ -105,8 +105,6 @@ fn mistakes_are_refused_in_redis_words_and_order() {
         OBJECT FREQ missing
         OBJECT REFCOUNT t
         OBJECT REFCOUNT missing
-        SET i 9999
-        OBJECT REFCOUNT i
         SET i 10000
         OBJECT REFCOUNT i
         OBJECT HELP x
@@ -264,6 +262,13 @@ fn flushing_leaves_nothing_also_after_a_restart() {
     let mut tester = tester.restarted();
     assert_eq!(tester.run("KEYS *"), Reply::Array(vec![Reply::Bulk("after".to_owned())]));
     assert_eq!(tester.run("DBSIZE"), Reply::Integer(1));
+}
+
+#[test]
+fn a_small_integer_has_one_reference() {
+    let mut tester = CommandTester::new(Protocol::Resp2);
+    tester.run("SET i 1");
+    assert_eq!(tester.run("OBJECT REFCOUNT i"), Reply::Integer(1));
 }
 
 #[test]
