@@ -167,6 +167,7 @@ const SCRIPTS: &[&str] = &[
 
 /// Settings of cjson and cmsgpack, and what they refuse.
 const OF_LIBRARIES: &[&str] = &[
+    "return {cmsgpack._NAME, cmsgpack._VERSION}",
     "return {cjson.encode_sparse_array()}",
     "return {cjson.encode_max_depth(), cjson.decode_max_depth(), cjson.encode_number_precision()}",
     "return {cjson.encode_keep_buffer(), cjson.encode_invalid_numbers(), cjson.decode_invalid_numbers()}",

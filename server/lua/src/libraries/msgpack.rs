@@ -14,6 +14,8 @@ const DEPTH_MAX: usize = 16;
 /// Creates the library's table.
 pub fn library(lua: &Lua) -> mlua::Result<mlua::Table> {
     let table = lua.create_table()?;
+    table.raw_set("_NAME", "cmsgpack")?;
+    table.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     add_function(lua, &table, "pack", |call, out| {
         if call.count() == 0 {
             return fail("bad argument #0 to 'pack' (MessagePack pack needs input.)");
