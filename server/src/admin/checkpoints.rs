@@ -26,13 +26,23 @@ pub fn save(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     }))
 }
 
-/// `BGSAVE [SCHEDULE]`: writes a checkpoint in the background.
+/// `BGSAVE [SCHEDULE]`: writes a checkpoint in the background. Valkey's `BGSAVE CANCEL` is refused.
 pub fn bgsave(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let options = &context.call.arguments[1..];
-    if options.len() > 1 || !options.iter().all(|option| is(option, "SCHEDULE")) {
-        return Err(CommandError::Syntax);
+    let is_running = context.node.store.checkpoint_stats().running;
+    match options {
+        [option] if is(option, "CANCEL") => {
+            return Err(CommandError::err(if is_running {
+                "A checkpoint cannot be cancelled, because the log can only be shortened after a checkpoint"
+            } else {
+                "Background saving is currently not in progress or scheduled"
+            }));
+        }
+        [option] if is(option, "SCHEDULE") => {}
+        [] => {}
+        _ => return Err(CommandError::Syntax),
     }
-    if context.node.store.checkpoint_stats().running {
+    if is_running {
         return Err(CommandError::Text("ERR Background save already in progress".into()));
     }
     context.node.checkpoint_in_background("BGSAVE");
@@ -102,5 +112,15 @@ mod tests {
             assert!(matches!(outcome, Outcome::Done), "{options} stops the node");
             assert_eq!(client.reply().to_short_text(), expected, "{options}");
         }
+    }
+
+    #[test]
+    fn bgsave_cancel_says_that_there_is_nothing_to_cancel() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        assert!(
+            client.call("BGSAVE CANCEL").starts_with("ERR Background saving is currently not in progress")
+        );
+        assert_eq!(client.call("BGSAVE SCHEDULE CANCEL"), "ERR syntax error");
     }
 }
