@@ -118,7 +118,8 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let node = context.node;
     let info = &context.session.info;
     let reply = &mut context.call.reply;
-    reply.map(7);
+    let zone = holdfast_cluster::AvailabilityZone::named(&node.config.snapshot().availability_zone);
+    reply.map(7 + usize::from(zone.is_some()));
     reply.bulk(b"server");
     reply.bulk(b"redis");
     reply.bulk(b"version");
@@ -135,6 +136,11 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     reply.bulk(if is_replica { b"replica" } else { b"master" });
     reply.bulk(b"modules");
     super::search::write_modules(node, reply);
+    // Clients such as Valkey GLIDE use the zone to read from a replica that is near to them.
+    if let Some(zone) = zone {
+        reply.bulk(b"availability_zone");
+        reply.bulk(zone.0.as_bytes());
+    }
     Ok(Next::Reply)
 }
 
@@ -234,5 +240,15 @@ mod tests {
         };
         assert_eq!(shown(&mut used), shown(&mut new));
         assert!(!used.session.no_touch, "its reads count again");
+    }
+
+    #[test]
+    fn hello_names_the_zone_of_a_node_that_has_one() {
+        let node = TestNode::standalone();
+        let mut client = node.client();
+        assert!(!client.call("HELLO").contains("availability_zone"));
+        assert_eq!(client.call("CONFIG SET availability-zone north"), "OK");
+        let reply = client.call("HELLO");
+        assert!(reply.contains("availability_zone north"), "{reply}");
     }
 }
