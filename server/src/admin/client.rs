@@ -240,4 +240,16 @@ mod tests {
         assert!(matches!(other.request("CLIENT UNPAUSE"), Outcome::Done));
         assert_eq!(other.call("PING"), "PONG");
     }
+
+    #[test]
+    fn client_info_shows_where_invalidations_are_sent() {
+        let test = TestNode::standalone();
+        let (_first, mut client) = (test.client(), test.client());
+        for (options, expected) in
+            [("ON REDIRECT 1", " redir=1 "), ("OFF", " redir=-1 "), ("ON", " redir=0 ")]
+        {
+            assert_eq!(client.call(&format!("CLIENT TRACKING {options}")), "OK");
+            assert!(client.call("CLIENT INFO").contains(expected), "{options}");
+        }
+    }
 }

@@ -30,11 +30,13 @@ pub fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> Str
     let queued = client.transaction.queued.load(Relaxed);
     let flags = client.flags();
     let output = client.memory.output_buffer_bytes.load(Relaxed);
+    let tracking = &client.tracking;
+    let redirect = if tracking.is_on.load(Relaxed) { tracking.redirect_id.load(Relaxed) as i64 } else { -1 };
     write!(
         line,
         "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} multi={} qbuf={} \
          qbuf-free=0 argv-mem=0 multi-mem={} rbs=0 rbp=0 obl=0 oll=0 omem={output} tot-mem={} events=r cmd={} user={} \
-         redir=-1 resp={} lib-name={} lib-ver={} watch={} tot-net-in={} tot-net-out={} tot-cmds={} capa={}",
+         redir={redirect} resp={} lib-name={} lib-ver={} watch={} tot-net-in={} tot-net-out={} tot-cmds={} capa={}",
         client.id,
         client.address,
         client.local_address,

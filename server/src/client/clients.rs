@@ -206,6 +206,8 @@ pub struct TrackingFlags {
     pub is_broadcast: AtomicBool,
     /// The client gets another client's invalidations (CLIENT TRACKING … REDIRECT).
     pub is_redirect_target: AtomicBool,
+    /// While `is_on`, the id of the client that gets this client's invalidations, or 0 if it gets them itself.
+    pub redirect_id: AtomicU64,
 }
 
 /// The state of a client of `service-port`, whose session may be on another member of the replica set.

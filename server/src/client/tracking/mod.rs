@@ -175,6 +175,8 @@ impl Tracking {
         let id = tracker.client.id;
         let bytes = tracker.prefixes.iter().map(|prefix| memory_of_name(prefix)).sum();
         tracker.client.memory.prefixes_bytes.store(bytes, Ordering::Relaxed);
+        let redirect_id = tracker.redirect.as_ref().map_or(0, |other| other.id);
+        tracker.client.tracking.redirect_id.store(redirect_id, Ordering::Relaxed);
         state.broadcasts.retain(|known| *known != id);
         state.broadcasts.extend((tracker.mode == TrackingMode::Broadcast).then_some(id));
         state.trackers.insert(id, tracker);
