@@ -88,7 +88,7 @@ impl CommandLogs {
 /// The newest commands that have reached one threshold.
 #[derive(Default)]
 pub struct CommandLog {
-    /// `u64::MAX`, which no command reaches, stands for a negative setting (logging off).
+    /// `u64::MAX`, which no command reaches, stands for a negative setting or a length of 0 (logging off).
     threshold: AtomicU64,
     length_max: AtomicU64,
     next_id: AtomicU64,
@@ -97,7 +97,8 @@ pub struct CommandLog {
 
 impl CommandLog {
     fn configure(&self, threshold: i64, length_max: u64) {
-        self.threshold.store(u64::try_from(threshold).unwrap_or(u64::MAX), Ordering::Relaxed);
+        let threshold = u64::try_from(threshold).ok().filter(|_| length_max > 0);
+        self.threshold.store(threshold.unwrap_or(u64::MAX), Ordering::Relaxed);
         self.length_max.store(length_max, Ordering::Relaxed);
     }
 
@@ -184,6 +185,13 @@ mod tests {
         };
         assert_eq!((entered(10, 9_999), entered(10, 10_000), entered(0, 0)), (0, 1, 1));
         assert_eq!(entered(-1, 1 << 60), 0);
+    }
+
+    #[test]
+    fn a_log_without_room_takes_no_commands() {
+        let log = CommandLog::default();
+        log.configure(0, 0);
+        assert!(!log.takes(1 << 60));
     }
 
     #[test]
