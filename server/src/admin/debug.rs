@@ -79,8 +79,9 @@ pub fn debug(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
                 let encoding = slot.encoding(key, BEGINNING_MS)?;
                 let idle = slot.idle_seconds(key, BEGINNING_MS)?;
                 let length = bytes.len();
+                let lru = super::info::lru_clock(idle);
                 Some(format!(
-                    "Value at:0x0 refcount:1 encoding:{encoding} serializedlength:{length} lru:0 lru_seconds_idle:{idle}"
+                    "Value at:0x0 refcount:1 encoding:{encoding} serializedlength:{length} lru:{lru} lru_seconds_idle:{idle}"
                 ))
             });
             context.call.reply.simple(&shown.ok_or(CommandError::NoSuchKey)?);

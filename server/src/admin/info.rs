@@ -1,17 +1,17 @@
 //! INFO: Redis's sections and field names, and holdfast's own sections `# Log` and `# Safety`.
 
 use std::cell::LazyCell;
-use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_cluster::gossip::cluster_time;
 use holdfast_commands::context::CommandResult;
 use holdfast_ids::{DATABASE_COUNT_MAX, DatabaseId};
-use holdfast_protocol::command_table::RowNumber;
+use holdfast_protocol::command_table::{CommandId, RowNumber};
 use holdfast_storage::log::LogHealth;
 use holdfast_storage::slots::{ExpiryEstimate, WatcherSurvey};
 
 use super::context::{Next, NodeContext};
+use super::info_commands::{commandstats, errorstats, latencystats, line};
 use super::memory::MemoryStats;
 use super::{info_replication, search};
 use crate::client::pause::PauseMode;
@@ -45,6 +45,7 @@ enum Section {
 /// that writes it.
 const SECTIONS: &[(&str, bool, Section)] = &[
     ("Server", true, Section::Plain(server)),
+    ("TLS", false, Section::Plain(tls)),
     ("Clients", true, Section::Surveyed(clients)),
     ("Memory", true, Section::Plain(memory)),
     ("Persistence", true, Section::Plain(persistence)),
@@ -123,10 +124,6 @@ fn describe_with(node: &Node, wanted: &[String], survey: &LazySurvey<'_>) -> Str
     text
 }
 
-fn line(text: &mut String, content: std::fmt::Arguments<'_>) {
-    write!(text, "{content}\r\n").expect("writing to a String cannot fail");
-}
-
 macro_rules! fields {
     ($text:expr, $($name:literal: $value:expr),+ $(,)?) => {
         $(line($text, format_args!(concat!($name, ":{}"), $value));)+
@@ -156,6 +153,7 @@ fn server(node: &Node, text: &mut String) {
         "uptime_in_days": uptime / 86_400,
         "hz": config.hz,
         "configured_hz": config.hz,
+        "lru_clock": lru_clock(0),
         "executable": platform::executable(),
         "config_file": node.config.file().map(|path| path.display().to_string()).unwrap_or_default(),
         "availability_zone": holdfast_cluster::AvailabilityZone::named(&config.availability_zone)
@@ -169,6 +167,16 @@ fn server(node: &Node, text: &mut String) {
     }
 }
 
+/// The time `ago_seconds` before now, on the clock that records the last use of keys. As in Redis, it has 24 bits.
+pub fn lru_clock(ago_seconds: u64) -> u64 {
+    (platform::monotonic_ms() / 1000).wrapping_sub(ago_seconds) % (1 << 24)
+}
+
+fn tls(node: &Node, text: &mut String) {
+    let left_s = node.stats.certificate_ends_at_s.get().saturating_sub(platform::wall_clock_ms() / 1000);
+    fields!(text, "tls_server_cert_expires_in_seconds": left_s);
+}
+
 fn clients(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     let all = node.clients.all();
     let largest = |of: fn(&crate::client::clients::ClientInfo) -> usize| {
@@ -177,6 +185,8 @@ fn clients(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     let count =
         |is: fn(&crate::client::clients::ClientInfo) -> bool| all.iter().filter(|client| is(client)).count();
     let watching = count(|client| client.transaction.watched.load(Relaxed) > 0);
+    let now_ms = platform::wall_clock_ms();
+    let pause = node.pause.of_clients(now_ms);
     let nothing = WatcherSurvey::default();
     let keys = if watching + count(|client| client.wait.blocked.lock().is_some()) > 0 {
         &survey.watchers
@@ -198,11 +208,13 @@ fn clients(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "total_blocking_keys": keys.awaited_keys,
         "total_blocking_keys_on_nokey": keys.keys_with_awaited_deletion,
         "at_least_once_advice": crate::client::delivery::advice(&all, &node.config.snapshot()),
-        "paused_actions": match node.pause.of_clients(platform::wall_clock_ms()) {
+        "paused_actions": match pause.map(|pause| pause.mode) {
             None => "none",
             Some(PauseMode::Writes) => "write",
             Some(PauseMode::All) => "all",
         },
+        "paused_reason": if pause.is_some() { "client_pause" } else { "none" },
+        "paused_timeout_milliseconds": pause.map_or(0, |pause| pause.until_ms - now_ms),
         "longest_running_script_ms": node.lua.scripts.longest_running_ms(platform::monotonic_ms()),
     );
 }
@@ -222,6 +234,7 @@ fn memory(node: &Node, text: &mut String) {
         "used_memory_rss_human": human(memory.resident),
         "used_memory_peak": memory.peak,
         "used_memory_peak_human": human(memory.peak),
+        "used_memory_peak_time": node.peak_memory_at_ms() / 1000,
         "used_memory_peak_perc": format_args!("{:.2}%", memory.peak_percent()),
         "used_memory_overhead": memory.overhead(),
         "used_memory_startup": memory.startup,
@@ -230,6 +243,9 @@ fn memory(node: &Node, text: &mut String) {
         "allocator_allocated": memory.used,
         "allocator_active": memory.allocator_resident,
         "allocator_resident": memory.allocator_resident,
+        // These compare the two fields above, which are the same number.
+        "allocator_rss_ratio": "1.00",
+        "allocator_rss_bytes": 0,
         "total_system_memory": machine,
         "total_system_memory_human": human(machine),
         "used_memory_lua": lua,
@@ -270,6 +286,8 @@ fn memory(node: &Node, text: &mut String) {
         "mem_clients_normal": memory.clients,
         "mem_cluster_links": memory.links,
         "mem_aof_buffer": memory.log_buffer,
+        // A table of keys grows by splitting one small segment, so it never exists in two sizes.
+        "mem_overhead_db_hashtable_rehashing": 0,
         "mem_allocator": "mimalloc",
         "active_defrag_running": u8::from(node.stats.is_defragmenting.load(Relaxed)),
         "lazyfree_pending_objects": pending,
@@ -311,6 +329,7 @@ fn persistence(node: &Node, text: &mut String) {
         "rdb_last_bgsave_time_sec": checkpoint.last_took_ms / 1000,
         "rdb_current_bgsave_time_sec": checkpoint.running_ms.map_or(-1, |ms| ms as i64 / 1000),
         "rdb_saves": checkpoint.completed,
+        "rdb_saves_consecutive_failures": checkpoint.failed,
         // Expired keys are loaded, too, and are deleted afterwards.
         "rdb_last_load_keys_expired": 0,
         "rdb_last_load_keys_loaded": node.store.keys_at_start(),
@@ -321,6 +340,7 @@ fn persistence(node: &Node, text: &mut String) {
         "aof_last_rewrite_time_sec": -1,
         "aof_current_rewrite_time_sec": -1,
         "aof_rewrites": 0,
+        "aof_rewrites_consecutive_failures": 0,
         "aof_pending_rewrite": 0,
         "aof_last_bgrewrite_status": "ok",
         "aof_last_write_status": if matches!(health, LogHealth::Good) { "ok" } else { "err" },
@@ -512,6 +532,7 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     let kbps = |rate: &Rate| format!("{:.2}", rate.per_second() as f64 / 1024.0);
     let sum = |of: fn(&ExpiryEstimate) -> u64| survey.expiries.iter().map(of).sum::<u64>();
     let expired_percent = 100.0 * sum(|found| found.expired) as f64 / sum(|found| found.keys).max(1) as f64;
+    let restore = RowNumber::of(CommandId::Restore, CommandId::Restore.spec());
     let if_threaded = |count| if node.process.worker_count > 1 { count } else { 0 };
     fields!(text,
         "total_connections_received": stats.connections.get(),
@@ -537,6 +558,7 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "recent_rollbacks": stats.recent_rollbacks(platform::monotonic_ms()),
         "elements_undone": stats.undone_elements.get(),
         "expired_keys": stats.expired_keys.get(),
+        "expired_keys_active": stats.actively_expired_keys.get(),
         // The same counter under Redis's name and under Valkey's.
         "expired_subkeys": slots.expired_fields(),
         "expired_fields": slots.expired_fields(),
@@ -562,6 +584,8 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         // MIGRATE opens a new connection for each call, so no sockets are cached.
         "migrate_cached_sockets": 0,
         "total_error_replies": stats.error_replies.get(),
+        // Every payload is validated.
+        "dump_payload_sanitizations": stats.command(restore).calls(),
         "total_reads_processed": stats.reads.get(),
         "total_writes_processed": stats.writes.get(),
         "io_threaded_reads_processed": if_threaded(stats.reads.get()),
@@ -603,48 +627,6 @@ fn cpu(node: &Node, text: &mut String) {
     );
 }
 
-fn commandstats(node: &Node, text: &mut String) {
-    for row in RowNumber::all() {
-        let stats = node.stats.command(row);
-        let calls = stats.calls();
-        let microseconds = stats.nanoseconds.get() / 1000;
-        if calls > 0 || stats.rejected.get() > 0 || stats.failed.get() > 0 {
-            line(
-                text,
-                format_args!(
-                    "cmdstat_{}:calls={calls},usec={microseconds},usec_per_call={:.2},rejected_calls={},failed_calls={}",
-                    row.spec().name,
-                    microseconds as f64 / calls.max(1) as f64,
-                    stats.rejected.get(),
-                    stats.failed.get(),
-                ),
-            );
-        }
-    }
-}
-
-fn latencystats(node: &Node, text: &mut String) {
-    let config = node.config.snapshot();
-    for row in RowNumber::all().filter(|_| config.latency_tracking) {
-        let stats = node.stats.command(row);
-        if stats.histogram().is_empty() {
-            continue;
-        }
-        let percentiles = config.latency_tracking_info_percentiles.iter().filter_map(|percent| {
-            let took = stats.percentile(percent.parse().ok()?);
-            Some(format!("p{percent}={:.3}", took.nanoseconds() as f64 / 1000.0))
-        });
-        let percentiles = percentiles.collect::<Vec<_>>().join(",");
-        line(text, format_args!("latency_percentiles_usec_{}:{percentiles}", row.spec().name));
-    }
-}
-
-fn errorstats(node: &Node, text: &mut String) {
-    for (code, count) in node.stats.errors() {
-        line(text, format_args!("errorstat_{code}:count={count}"));
-    }
-}
-
 fn cluster(node: &Node, text: &mut String) {
     fields!(text, "cluster_enabled": u8::from(node.is_sharded()));
     if node.cluster.is_some() {
@@ -675,13 +657,11 @@ fn keyspace(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     for (number, (keys, volatile)) in slots.with_settled_counts(|| Vec::from_iter(of_each)) {
         if keys > 0 {
             let ttl_ms = survey.expiries.get(number as usize).map_or(0, |found| found.average_ttl_ms);
-            text.push_str(&format!("db{number}:keys={keys},expires={volatile},avg_ttl={ttl_ms}"));
             // Valkey and Redis have different names for the number of hashes with fields that expire. Both
             // names come after the fields that older clients know.
-            match slots.with_volatile_fields(DatabaseId(number as u8)) {
-                0 => {}
-                hashes => text.push_str(&format!(",keys_with_volatile_items={hashes},subexpiry={hashes}")),
-            }
+            let hashes = slots.with_volatile_fields(DatabaseId(number as u8));
+            text.push_str(&format!("db{number}:keys={keys},expires={volatile},avg_ttl={ttl_ms}"));
+            text.push_str(&format!(",keys_with_volatile_items={hashes},subexpiry={hashes}"));
             text.push_str("\r\n");
         }
     }

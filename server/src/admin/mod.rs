@@ -23,6 +23,8 @@ pub mod config;
 pub mod memory;
 /// The fields of INFO replication.
 pub mod info_replication;
+/// The sections of INFO about commands and errors.
+pub mod info_commands;
 /// HF.ARCHIVE.
 pub mod archive;
 /// INFO.

@@ -21,10 +21,11 @@ pub enum PauseMode {
 
 /// What CLIENT PAUSE has asked for.
 #[derive(Clone, Copy, Debug)]
-struct ClientPause {
-    mode: PauseMode,
+pub struct ClientPause {
+    /// Which commands are held back.
+    pub mode: PauseMode,
     /// When the pause ends (wall clock).
-    until_ms: u64,
+    pub until_ms: u64,
 }
 
 #[derive(Default)]
@@ -79,9 +80,9 @@ impl Pause {
         self.released.notify_waiters();
     }
 
-    /// What CLIENT PAUSE holds back at this time (wall clock, ms).
-    pub fn of_clients(&self, now_ms: u64) -> Option<PauseMode> {
-        self.active.lock().client.filter(|pause| pause.until_ms > now_ms).map(|pause| pause.mode)
+    /// The pause of CLIENT PAUSE that is on at this time (wall clock, ms).
+    pub fn of_clients(&self, now_ms: u64) -> Option<ClientPause> {
+        self.active.lock().client.filter(|pause| pause.until_ms > now_ms)
     }
 
     /// Whether a command may have to wait.

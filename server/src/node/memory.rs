@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::Node;
 use crate::config::{Config, MaxmemoryPolicy};
+use crate::platform;
 
 impl Node {
     /// Whether data (as of now), the slots that hold them, and clients' buffers (as last measured) take more
@@ -32,7 +33,16 @@ impl Node {
 
     /// Raises the recorded peak memory to `used_bytes` if that is higher, and returns the peak.
     pub fn raise_peak_memory(&self, used_bytes: u64) -> u64 {
-        self.memory.peak_bytes.fetch_max(used_bytes, Ordering::Relaxed).max(used_bytes)
+        let before = self.memory.peak_bytes.fetch_max(used_bytes, Ordering::Relaxed);
+        if used_bytes > before {
+            self.memory.peak_at_ms.store(platform::wall_clock_ms(), Ordering::Relaxed);
+        }
+        before.max(used_bytes)
+    }
+
+    /// When the peak memory was measured (wall clock, ms).
+    pub fn peak_memory_at_ms(&self) -> u64 {
+        self.memory.peak_at_ms.load(Ordering::Relaxed)
     }
 
     /// Measures the memory of clients, and updates [`Self::used_memory_bytes`].

@@ -297,6 +297,8 @@ struct MeasuredMemory {
     used_bytes: AtomicU64,
     /// The highest value that `used_bytes` has had.
     peak_bytes: AtomicU64,
+    /// When `peak_bytes` was last raised (wall clock).
+    peak_at_ms: AtomicU64,
     /// The memory of clients' buffers.
     clients: client_memory::Sample,
 }

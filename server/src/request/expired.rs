@@ -78,6 +78,7 @@ fn delete_due(node: &Node, data: &mut LockedSlots<'_>, id: SlotId) -> Result<(),
         data.mutate(&Mutation::Delete { key: (&**key).into(), reason: DeleteReason::Expired })?;
     }
     node.stats.expired_keys.add(keys.len() as u64);
+    node.stats.actively_expired_keys.add(keys.len() as u64);
     data.take_expired_fields(id, FIELD_BATCH, &mut fields);
     for expired in &fields {
         match expired {

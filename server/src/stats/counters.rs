@@ -262,6 +262,8 @@ pub struct Stats {
     pub over_memory_now_ms: Counter,
     /// Expired keys that were deleted.
     pub expired_keys: Counter,
+    /// The part of `expired_keys` that the background task has found, and not a command.
+    pub actively_expired_keys: Counter,
     /// Popped elements that were put back because their reply was never sent.
     pub undone_elements: Counter,
     /// Scripts and transactions that a limit or SCRIPT KILL has rolled back.
@@ -393,6 +395,7 @@ impl Stats {
             &self.over_memory_total_ms,
             &self.over_memory_now_ms,
             &self.expired_keys,
+            &self.actively_expired_keys,
             &self.undone_elements,
             &self.rollbacks,
             &self.rollbacks_in_series,
@@ -414,7 +417,9 @@ impl Stats {
 /// The first word of an error's text, if it can be an error code; otherwise `ERR`.
 fn code_of(text: &str) -> &str {
     const LENGTH_MAX: usize = 31;
-    text.split_once(' ').map(|(code, _)| code).filter(|code| code.len() <= LENGTH_MAX).unwrap_or("ERR")
+    // A script chooses the text, and the code becomes part of the name of a field in INFO.
+    let is_code = |word: &&str| word.len() <= LENGTH_MAX && !word.contains(':');
+    text.split_once(char::is_whitespace).map(|(word, _)| word).filter(is_code).unwrap_or("ERR")
 }
 
 #[cfg(test)]
@@ -481,5 +486,11 @@ mod tests {
         stats.reset();
         assert!(stats.errors().is_empty());
         assert_eq!(stats.command(RowNumber::of(CommandId::Get, CommandId::Get.spec())).failed.get(), 0);
+    }
+
+    #[test]
+    fn an_error_of_a_script_cannot_add_lines_or_fields_to_info() {
+        let codes = ["MY\r\nrole:slave x", "MY\nx y", "count:1 x"].map(code_of);
+        assert_eq!(codes, ["MY", "MY", "ERR"]);
     }
 }

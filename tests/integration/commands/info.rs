@@ -75,6 +75,27 @@ fn expiry_shows_in_the_average_time_to_live_and_in_the_count_of_expired_fields()
 }
 
 #[test]
+fn the_fields_that_collectors_read_from_redis_8_and_valkey_9_have_their_values() {
+    let node = start(&[]);
+    let mut client = node.client();
+    run(&mut client, "SET short 1 PX 1; SET key 1");
+    wait_for(&mut client, "expired_keys_active", || {});
+    assert!(client.call_line("RESTORE copy 0 damaged").is_error_code("ERR"));
+    let names =
+        ["dump_payload_sanitizations", "subexpiry", "allocator_rss_ratio", "paused_timeout_milliseconds"];
+    assert_eq!(stats(&mut client, names), [1.0, 0.0, 1.0, 0.0]);
+    run(&mut client, "CLIENT PAUSE 100000000 WRITE");
+    let names = ["paused_timeout_milliseconds", "used_memory_peak_time", "server_time_usec", "lru_clock"];
+    let [pause_ms, peak_at_s, now_us, lru_clock] = stats(&mut client, names);
+    assert!((9e7..=1e8).contains(&pause_ms), "{pause_ms}");
+    assert!(peak_at_s > 0.0 && peak_at_s <= now_us / 1e6 && lru_clock < f64::from(1 << 24));
+    let text = client.call(&["INFO", "clients", "tls"]).text();
+    for field in ["paused_reason:client_pause", "tls_server_cert_expires_in_seconds:0"] {
+        assert!(text.contains(field), "{text}");
+    }
+}
+
+#[test]
 fn memory_adds_up_and_time_above_maxmemory_is_counted() {
     let node = start(&[]);
     let mut client = node.client();
