@@ -30,11 +30,10 @@ impl Sample {
         self.bytes.load(Relaxed)
     }
 
-    /// Measures all clients.
+    /// Measures all clients, except those that are being disconnected.
     pub fn take(&self, clients: &Clients) {
-        let mut all = Vec::from_iter(
-            clients.all().iter().map(|client| (Arc::downgrade(client), client.memory_bytes())),
-        );
+        let staying = clients.all().into_iter().filter(|client| !client.killed.load(Relaxed));
+        let mut all = Vec::from_iter(staying.map(|client| (Arc::downgrade(&client), client.memory_bytes())));
         let total = all.iter().map(|(_, bytes)| *bytes as u64).sum();
         all.retain(|(_, bytes)| *bytes >= LARGE_BYTES);
         all.sort_by_key(|(_, bytes)| Reverse(*bytes));

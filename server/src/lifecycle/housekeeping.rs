@@ -14,7 +14,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::defrag::Defrag;
 use crate::client::key_events::Recorder;
-use crate::client::{client_memory, shard_channels};
+use crate::client::shard_channels;
 use crate::cluster::route;
 use crate::config::MaxmemoryPolicy;
 use crate::node::Node;
@@ -155,7 +155,6 @@ pub async fn once_a_second(node: Arc<Node>) {
         node.refusals.logins.sum_up(now_ms);
         node.refusals.commands.sum_up(now_ms);
         close_slow_readers(&node, platform::wall_clock_ms());
-        client_memory::keep_all_to_limit(&node.clients, &node.config.snapshot());
         if node.store.checkpoint_is_due() {
             node.checkpoint_in_background("checkpoint-log-size");
         }

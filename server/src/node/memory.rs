@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::Node;
+use crate::client::client_memory;
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::platform;
 
@@ -45,8 +46,10 @@ impl Node {
         self.memory.peak_at_ms.load(Ordering::Relaxed)
     }
 
-    /// Measures the memory of clients, and updates [`Self::used_memory_bytes`].
+    /// Enforces `maxmemory-clients`, measures the memory of clients, and updates [`Self::used_memory_bytes`].
     pub fn sample_memory(&self) {
+        // Otherwise keys would be evicted to make room for clients that are about to be disconnected.
+        client_memory::keep_all_to_limit(&self.clients, &self.config.snapshot());
         self.memory.clients.take(&self.clients);
         self.measure_memory();
         self.report_memory_left();
@@ -88,5 +91,16 @@ mod tests {
         assert!(writer.call("SET k v").starts_with("OOM"));
         reader.memory.output_buffer_bytes.store(0, Ordering::Relaxed);
         assert_eq!(writer.call("SET k v"), "OK");
+    }
+
+    #[test]
+    fn clients_above_their_limit_are_disconnected_before_they_count_for_maxmemory() {
+        let test = TestNode::standalone();
+        let (mut admin, slow) = (test.client(), test.client());
+        assert_eq!(admin.call("CONFIG SET maxmemory 100mb maxmemory-clients 3mb"), "OK");
+        slow.session.info.memory.output_buffer_bytes.store(200 << 20, Ordering::Relaxed);
+        test.node.sample_memory();
+        assert!(slow.session.info.killed.load(Ordering::Relaxed));
+        assert!(!test.node.is_over_memory(&test.node.config.snapshot()));
     }
 }
