@@ -60,8 +60,7 @@ pub fn client(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             context.call.reply.ok();
         }
         (b"no-touch", [switch]) => {
-            context.session.no_touch = on_or_off(switch)?;
-            context.session.info.options.no_touch.store(context.session.no_touch, Relaxed);
+            context.session.set_no_touch(on_or_off(switch)?);
             context.call.reply.ok();
         }
         (b"unblock", [id, how @ ..]) => unblock(context, id, how)?,
@@ -250,6 +249,27 @@ mod tests {
         {
             assert_eq!(client.call(&format!("CLIENT TRACKING {options}")), "OK");
             assert!(client.call("CLIENT INFO").contains(expected), "{options}");
+        }
+    }
+
+    #[test]
+    fn with_no_touch_only_touch_resets_the_idle_time_of_a_key() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        assert_eq!(client.call("SET key 1"), "OK");
+        for (switch, read, stays_idle) in [
+            ("ON", "GET key", true),
+            ("ON", "MGET key missing key", true),
+            ("ON", "EVAL return(redis.call('STRLEN',KEYS[1])) 1 key", true),
+            ("ON", "TOUCH key", false),
+            ("OFF", "GET key", false),
+        ] {
+            let restore = "return(redis.call('RESTORE',KEYS[1],0,redis.call('DUMP',KEYS[1]),'REPLACE','IDLETIME',90000))";
+            assert_eq!(client.call(&format!("EVAL {restore} 1 key")), "OK");
+            assert_eq!(client.call(&format!("CLIENT NO-TOUCH {switch}")), "OK");
+            assert!(!client.call(read).starts_with("ERR"), "{read}");
+            let idle_seconds: u64 = client.call("OBJECT IDLETIME key").parse().unwrap();
+            assert_eq!(idle_seconds >= 90_000, stays_idle, "{switch} {read}");
         }
     }
 }

@@ -239,7 +239,7 @@ mod tests {
             fields.map(str::to_owned).collect::<Vec<_>>()
         };
         assert_eq!(shown(&mut used), shown(&mut new));
-        assert!(!used.session.no_touch, "its reads count again");
+        assert!(!used.session.no_touch(), "its reads count again");
     }
 
     #[test]

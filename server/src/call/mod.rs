@@ -115,6 +115,47 @@ impl<'c> Call<'c> {
         within: Within,
         elsewhere: impl FnOnce(&mut Session, &mut DataContext<'c, '_>) -> CommandResult<Next>,
     ) -> CommandResult<Next> {
+        if session.has_read_options() && self.spec.has(Flag::Readonly) {
+            return self.read_with_options(node, session, context, within, elsewhere);
+        }
+        self.run_handler(node, session, context, within, elsewhere)
+    }
+
+    /// Runs a read for a client with CLIENT TRACKING or CLIENT NO-TOUCH. The uses of the keys are undone
+    /// afterwards, so that the reads of other clients need no check for NO-TOUCH.
+    #[inline(never)]
+    fn read_with_options(
+        &self,
+        node: &Arc<Node>,
+        session: &mut Session,
+        context: &mut DataContext<'c, '_>,
+        within: Within,
+        elsewhere: impl FnOnce(&mut Session, &mut DataContext<'c, '_>) -> CommandResult<Next>,
+    ) -> CommandResult<Next> {
+        let mut last_uses = Vec::new();
+        if session.no_touch() && self.id != CommandId::Touch && self.handler.uses_declared_keys() {
+            let with_last_use = |key| Some((key, context.data.keyspace(key).last_use(key)?));
+            last_uses.extend(self.keys().filter_map(with_last_use));
+        }
+        let result = self.run_handler(node, session, context, within, elsewhere);
+        for (key, earlier) in last_uses {
+            context.data.keyspace(key).restore_last_use(key, earlier);
+        }
+        if session.tracking.mode.is_some() {
+            self.note_read(node, session);
+        }
+        result
+    }
+
+    #[inline(always)]
+    fn run_handler(
+        &self,
+        node: &Arc<Node>,
+        session: &mut Session,
+        context: &mut DataContext<'c, '_>,
+        within: Within,
+        elsewhere: impl FnOnce(&mut Session, &mut DataContext<'c, '_>) -> CommandResult<Next>,
+    ) -> CommandResult<Next> {
         context.arguments = self.args;
         let mut audited = None;
         if self.handler.uses_declared_keys() {
@@ -145,9 +186,6 @@ impl<'c> Call<'c> {
             }
             Some(result) => result,
         };
-        if session.tracking.mode.is_some() && self.spec.has(Flag::Readonly) {
-            self.note_read(node, session);
-        }
         if matches!(self.id, CommandId::Flushall | CommandId::Flushdb) {
             node.tracking.on_flush();
         }

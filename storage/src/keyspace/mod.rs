@@ -180,6 +180,18 @@ impl Keyspace {
         self.live_entry(key, now_ms).map(|entry| last_use::idle_seconds(entry.last_use()).into())
     }
 
+    /// What is recorded about the key's uses; `None` when it is missing.
+    pub fn last_use(&self, key: &[u8]) -> Option<last_use::LastUse> {
+        self.entry(key).map(|entry| last_use::LastUse(entry.last_use()))
+    }
+
+    /// Forgets the uses of the key since [`Self::last_use`] returned `earlier` (CLIENT NO-TOUCH).
+    pub fn restore_last_use(&self, key: &[u8], earlier: last_use::LastUse) {
+        if let Some(entry) = self.entry(key) {
+            entry.set_last_use(earlier.0);
+        }
+    }
+
     /// Sets the key's last use to this many seconds ago (RESTORE with IDLETIME).
     pub fn set_idle_seconds(&self, key: &[u8], seconds: u64) {
         if let Some(entry) = self.entry(key) {

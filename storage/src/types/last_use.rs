@@ -26,6 +26,10 @@ const AHEAD_MAX: u32 = 60;
 /// Frequency of a new key, so that it is not evicted at once.
 const FREQUENCY_OF_NEW_KEY: u8 = 5;
 
+/// A copy of a key's word.
+#[derive(Clone, Copy, Debug)]
+pub struct LastUse(pub(crate) u32);
+
 /// What is recorded about the uses of keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tracking {

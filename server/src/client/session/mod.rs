@@ -276,8 +276,8 @@ pub struct Session {
     pub transaction: Option<Transaction>,
     /// WATCHed keys.
     pub watching: Watching,
-    /// CLIENT NO-TOUCH: reads do not update the access times of keys.
-    pub no_touch: bool,
+    /// See [`Self::has_read_options`].
+    has_read_options: bool,
     /// What the next request keeps from its earlier attempts.
     pub retry: RetryState,
     /// The state of the running script or transaction.
@@ -319,7 +319,7 @@ impl Session {
             reply_mode: ReplyMode::On,
             transaction: None,
             watching: Watching::default(),
-            no_touch: false,
+            has_read_options: false,
             retry: RetryState::default(),
             group: GroupState::default(),
             last_state_change: None,
@@ -386,9 +386,27 @@ impl Session {
         self.info.options.readonly.store(readonly, Ordering::Relaxed);
     }
 
+    /// CLIENT NO-TOUCH: whether reads leave the access times of keys unchanged.
+    pub fn no_touch(&self) -> bool {
+        self.info.options.no_touch.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Self::no_touch`].
+    pub fn set_no_touch(&mut self, no_touch: bool) {
+        self.info.options.no_touch.store(no_touch, Ordering::Relaxed);
+        self.has_read_options = no_touch || self.tracking.mode.is_some();
+    }
+
+    /// Whether CLIENT TRACKING or CLIENT NO-TOUCH is on. Every command checks this, so it is a single flag.
+    #[inline]
+    pub fn has_read_options(&self) -> bool {
+        self.has_read_options
+    }
+
     /// Turns CLIENT TRACKING on or off, and updates the flags that other tasks read.
     pub fn set_tracking_mode(&mut self, mode: Option<TrackingMode>) {
         self.tracking.mode = mode;
+        self.has_read_options = mode.is_some() || self.no_touch();
         self.info.tracking.is_on.store(mode.is_some(), Ordering::Relaxed);
         self.info
             .tracking

@@ -127,7 +127,7 @@ fn save(session: &Session) -> MovedSession {
             .zip(REPLY_MODES)
             .find(|(_, mode)| *mode == session.reply_mode)
             .map_or(0, |(number, _)| number),
-        no_touch: session.no_touch,
+        no_touch: session.no_touch(),
         no_evict: info.options.no_evict.load(Relaxed),
         transaction: session.transaction.as_ref().map(|transaction| MovedTransaction {
             queue: transaction.queue.iter().map(|command| args(&command.arguments)).collect(),
@@ -162,8 +162,7 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
     info.library.name.set(moved.library.0.into_vec());
     info.library.version.set(moved.library.1.into_vec());
     session.reply_mode = *REPLY_MODES.get(usize::from(moved.reply_mode)).ok_or("unknown reply mode")?;
-    session.no_touch = moved.no_touch;
-    info.options.no_touch.store(moved.no_touch, Relaxed);
+    session.set_no_touch(moved.no_touch);
     info.options.no_evict.store(moved.no_evict, Relaxed);
     session.transaction = moved.transaction.map(transaction_of).transpose()?;
     session.watching.flag.store(moved.has_watched_key_changed, Release);
