@@ -214,6 +214,9 @@ fn non_negative(word: &[u8], text: &'static str) -> CommandResult<u64> {
 fn timeout(word: &[u8]) -> CommandResult<u64> {
     match integer(word) {
         Ok(ms) if ms < 0 => Err(CommandError::Text("ERR timeout is negative".into())),
+        Ok(ms) if ms.checked_add_unsigned(platform::wall_clock_ms()).is_none() => {
+            Err(CommandError::Text("ERR timeout is out of range".into()))
+        }
         Ok(ms) => Ok(ms as u64),
         Err(_) => Err(CommandError::Text("ERR timeout is not an integer or out of range".into())),
     }
@@ -282,5 +285,13 @@ mod tests {
         assert_eq!(master.client().call("WAIT 1 500"), "0");
         drop(read);
         assert_eq!(master.client().call("WAIT 1 20000"), "1");
+    }
+
+    #[test]
+    fn a_timeout_whose_end_cannot_be_expressed_is_refused() {
+        let node = TestNode::standalone();
+        let mut client = node.client();
+        assert!(matches!(client.request("WAIT 2 9223372036854775807"), Outcome::Done));
+        assert_eq!(client.reply().to_short_text(), "ERR timeout is out of range");
     }
 }

@@ -42,7 +42,7 @@ fn a_blocked_client_that_disconnects_is_removed() {
         drop(waiting);
         server.wait_until_others_are_gone(&mut honest, "WAIT with a pipeline behind it");
 
-        let half_closed = crowd(&encode(&["WAIT", "2", "9223372036854775807"]));
+        let half_closed = crowd(&encode(&["WAIT", "2", "9000000000000000000"]));
         wait_until_blocked(&mut honest);
         half_closed.iter().for_each(|stream| stream.shutdown(Shutdown::Write).expect("connected"));
         server.wait_until_others_are_gone(&mut honest, "the end of their side during WAIT");
