@@ -13,7 +13,7 @@ use crate::config::Config;
 
 /// [`Sample::recount_largest`] looks at this many clients at most, each with at least this many bytes.
 const LARGEST_MAX: usize = 32;
-const LARGE_BYTES: usize = 256 << 10;
+const LARGE_BYTES: usize = 64 << 10;
 
 /// The total memory of all clients at the last measurement. An exact, current total would require every
 /// request to update a shared counter.
@@ -105,5 +105,22 @@ fn close_largest(clients: &Clients, limit: u64) {
         client.kill();
         evicted.add(1);
         bytes = bytes.saturating_sub(own_bytes as u64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crowd_of_clients_with_medium_buffers_stops_counting_when_the_buffers_are_freed() {
+        let (clients, sample, address) = (Clients::default(), Sample::default(), ([127, 0, 0, 1], 1).into());
+        let crowd = Vec::from_iter((0..30).map(|_| clients.connect(address, address, 0)));
+        crowd.iter().for_each(|client| client.memory.query_buffer_bytes.store(100_000, Relaxed));
+        sample.take(&clients);
+        assert_eq!(sample.bytes(), 3_000_000);
+        crowd.iter().for_each(|client| client.memory.query_buffer_bytes.store(0, Relaxed));
+        sample.recount_largest();
+        assert_eq!(sample.bytes(), 0);
     }
 }
