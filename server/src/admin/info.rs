@@ -167,7 +167,8 @@ fn server(node: &Node, text: &mut String) {
     }
 }
 
-/// The time `ago_seconds` before now, on the clock that records the last use of keys. As in Redis, it has 24 bits.
+/// The time `ago_seconds` before now, on the clock that records the last use of keys. As in Redis, the clock
+/// has 24 bits.
 pub fn lru_clock(ago_seconds: u64) -> u64 {
     (platform::monotonic_ms() / 1000).wrapping_sub(ago_seconds) % (1 << 24)
 }

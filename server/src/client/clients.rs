@@ -206,7 +206,7 @@ pub struct TrackingFlags {
     pub is_broadcast: AtomicBool,
     /// The client gets another client's invalidations (CLIENT TRACKING … REDIRECT).
     pub is_redirect_target: AtomicBool,
-    /// While `is_on`, the id of the client that gets this client's invalidations, or 0 if it gets them itself.
+    /// While `is_on`, the id of the client that gets this client's invalidations. 0 means the client itself.
     pub redirect_id: AtomicU64,
 }
 
