@@ -28,9 +28,11 @@ proc is_unusable_test {name code} {
 # begins with ^ identifies one block, which may contain others.
 proc is_unusable_block {code why_name} {
     upvar $why_name why
-    set pattern [first_match $::unusable_blocks $code]
+    set patterns $::unusable_blocks
+    if {[regexp {\ystart_server} $code]} { set patterns [lsearch -all -inline $patterns ^*] }
+    set pattern [first_match $patterns $code]
     set why "Block: $pattern"
-    expr {$pattern ne "" && ([string match ^* $pattern] || ![regexp {\ystart_server} $code])}
+    expr {$pattern ne ""}
 }
 
 # The suite would report a block that is left out as one line, without the names of its tests.
@@ -43,7 +45,8 @@ proc leave_out {code why} {
 # In a test with other wording, each command that must fail may do so with any text after ERR.
 rename assert_error suite_assert_error
 proc assert_error {pattern code args} {
-    if {[search_pattern_list [regsub { in tests/.*} $::cur_test {}] $::other_wording]} { set pattern "ERR *" }
+    set has_other_wording [search_pattern_list [regsub { in tests/.*} $::cur_test {}] $::other_wording]
+    if {$has_other_wording && ![string match EXECABORT* $pattern]} { set pattern "ERR *" }
     uplevel 1 [list suite_assert_error $pattern $code {*}$args]
 }
 
@@ -71,5 +74,6 @@ proc restart_with_settings {how} {
 rename R suite_R
 proc R {node args} {
     if {[regexp -nocase {^debug (log|internal_secret)} $args]} { return OK }
+    if {$node == 0 && [regexp -nocase {^debug (reload|loadaof)} $args]} { return [r {*}$args] }
     suite_R $node {*}$args
 }

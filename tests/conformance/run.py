@@ -165,6 +165,8 @@ def workplace(place, arguments, reasons):
     if suite.package == "redis":
         # These lines belong to no test, and would end the file: holdfast has no debugger for scripts.
         replace(tests / "unit" / "scripting.tcl", r"\n    r script debug sync\n(    r eval \{return 'hello'\} 0\n){2}", "\n")
+    # An empty node counts 3 MB for its slots, and 4 MB in a test build. Redis counts about 1 MB.
+    replace(tests / "unit" / "maxmemory.tcl", "maxmemory 11mb", "maxmemory 12mb")
     for file in (tests / "unit").glob("acl*.tcl") if arguments.suite == "redis-7" else []:
         for old, new in REWORDED:
             file.write_text(re.sub(old, new, file.read_text()))
