@@ -187,7 +187,8 @@ fn a_master_and_its_replica_give_back_the_memory_that_values_of_any_type_pin() {
 }
 
 /// Each shape in turn goes through all sizes, and then all shapes do so together. `HOLDFAST_TEST_SECONDS`
-/// sets the duration, and `HOLDFAST_TEST_KINDS` chooses shapes by name.
+/// sets the least duration: on a slow machine, the test continues until every shape has had its turn.
+/// `HOLDFAST_TEST_KINDS` chooses shapes by name.
 #[test]
 #[ignore = "it takes half an hour: .ci/stress runs it"]
 fn drifting_sizes_keep_every_member_of_a_replica_set_within_the_margin() {
@@ -205,6 +206,7 @@ fn drifting_sizes_keep_every_member_of_a_replica_set_within_the_margin() {
     let mut client = set.client(set.wait_until_settled());
     client.run_all(&[CREATE_INDEX]);
     let turns = shapes.chunks(1).chain([&shapes[..]]).cycle();
+    let rounds_min = (shapes.len() + 1) * ITEM_BYTES.len();
     let mut rounds = std::collections::VecDeque::new();
     for (number, (shapes, item_bytes)) in turns.flat_map(|it| ITEM_BYTES.map(|bytes| (it, bytes))).enumerate()
     {
@@ -223,7 +225,7 @@ fn drifting_sizes_keep_every_member_of_a_replica_set_within_the_margin() {
             Vec::from_iter(steps_us)
         );
         assert!(peaks_mib.iter().all(|peak| peak * MIB <= 2 * MAXMEMORY + 128 * MIB));
-        if Instant::now() >= end {
+        if Instant::now() >= end && number + 1 >= rounds_min {
             break;
         }
     }
