@@ -120,6 +120,26 @@ pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, Ap
     }
 }
 
+/// As [`apply`], for a mutation that is read from the log. The change also counts as a use of its key, as the
+/// command did on the master. Otherwise a replica that becomes master would evict its busiest keys first.
+pub(crate) fn apply_logged(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, ApplyError> {
+    let applied = apply(keys, mutation)?;
+    // A mutation that replaces a whole value records the use itself.
+    let is_partial = matches!(
+        mutation,
+        mutations_of!(Expiry, String, Hash, List, Set, SortedSet, Stream, Json, Extension)
+    );
+    let is_by_timer =
+        matches!(mutation, Mutation::FieldsExpired { .. } | Mutation::IdempotencyExpired { .. });
+    if is_partial
+        && !is_by_timer
+        && let Some(key) = mutation.key()
+    {
+        keys.get(key, 0);
+    }
+    Ok(applied)
+}
+
 /// Whether a mutation that replaces a whole value can be applied.
 ///
 /// # Errors

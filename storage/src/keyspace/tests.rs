@@ -198,6 +198,27 @@ fn get_counts_as_a_use_of_the_key_and_peek_does_not() {
 }
 
 #[test]
+fn a_change_from_the_log_counts_as_a_use_of_the_key_unless_it_is_an_expiry_of_fields() {
+    let (mut slot, database) = (crate::slots::Slot::default(), holdfast_ids::DatabaseId::ZERO);
+    let key = || crate::mutation::Bin::from(&b"k"[..]);
+    let set_field = |field: &'static [u8]| Mutation::HashSet {
+        key: key(),
+        pairs: SmallList::one((field.into(), b"v"[..].into())),
+    };
+    slot.replay_mutation(database, &set_field(b"a")).unwrap();
+    for (mutation, is_use) in [
+        (set_field(b"b"), true),
+        (Mutation::ExpireAt { key: key(), at_ms: 1 << 50 }, true),
+        (Mutation::FieldsExpired { key: key(), fields: SmallList::one(b"a"[..].into()) }, false),
+    ] {
+        slot.keyspace(database).set_idle_seconds(b"k", 1000);
+        slot.replay_mutation(database, &mutation).unwrap();
+        let idle_seconds = slot.keyspace(database).idle_seconds(b"k", 0).unwrap();
+        assert_eq!(idle_seconds < 1000, is_use, "{}", mutation.name());
+    }
+}
+
+#[test]
 fn memory_is_counted_when_values_grow_and_shrink() {
     let mut keys = Keyspace::default();
     assert_eq!((keys.memory_bytes(), size_of::<Keyspace>() <= 80), (0, true));

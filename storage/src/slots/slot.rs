@@ -14,7 +14,7 @@ use super::replay_error::ReplayError;
 use super::touched::Touched;
 use super::watch::{WatchFlag, Watchers};
 use super::watched_changes::apply_watched;
-use crate::apply::{Applied, ApplyError, apply};
+use crate::apply::{Applied, ApplyError, apply, apply_logged};
 use crate::keyspace::{Keyspace, expiry_as_logged};
 use crate::log::{RecordHeader, RecordView};
 use crate::mutation::{Joiner, Mutation, decode_body};
@@ -466,7 +466,7 @@ impl Slot {
         database: DatabaseId,
         mutation: &Mutation<'_>,
     ) -> Result<Applied, ApplyError> {
-        self.apply_by(database, mutation, |keys| apply(keys, mutation))
+        self.apply_by(database, mutation, |keys| apply_logged(keys, mutation))
     }
 
     /// As [`Self::apply`]. The closure `change` applies the mutation, and must have exactly its effect.
