@@ -244,7 +244,7 @@ fn crowding_input(node: &Node, bytes_per_second: u64) -> u64 {
 }
 
 /// Evicts keys as `maxmemory-policy` says even while no client writes, because `maxmemory` may have been
-/// lowered.
+/// lowered. Nothing is evicted while writes are paused, because the log must not grow during a handover.
 fn keep_to_maxmemory(node: &Node) {
     const BUDGET_MS: u64 = 10;
     let config = node.config.snapshot();
@@ -254,6 +254,7 @@ fn keep_to_maxmemory(node: &Node) {
     while node.is_over_memory(&config)
         && !node.is_replica()
         && !node.store.log().positions().lacks_replicas()
+        && node.pause.wait_if_held(true, platform::wall_clock_ms()).is_none()
         && config.maxmemory_policy != MaxmemoryPolicy::Noeviction
         && platform::monotonic_ms().saturating_sub(began_ms) < BUDGET_MS
     {
@@ -382,6 +383,23 @@ mod tests {
             scrub_rest_ms(&ScrubStats { pass_bytes, unrepaired, ..ScrubStats::default() }, 10 << 20) / 1000
         };
         assert_eq!([(100 << 20, 0), (100 << 20, 1), (20 << 30, 0)].map(rest_s), [1014, 0, 0]);
+    }
+
+    #[cfg(not(feature = "simulation"))]
+    #[test]
+    fn no_key_is_evicted_while_writes_are_paused() {
+        let test = crate::node::testing::TestNode::standalone();
+        let mut client = test.client();
+        assert_eq!(client.call("SET key 1"), "OK");
+        assert_eq!(client.call("CLIENT PAUSE 600000 WRITE"), "OK");
+        assert_eq!(client.call("CONFIG SET maxmemory 1 maxmemory-policy allkeys-lru"), "OK");
+        let is_evicted = || {
+            (0..10).for_each(|_| keep_to_maxmemory(&test.node));
+            test.node.store.slots().key_count() == 0
+        };
+        assert!(!is_evicted());
+        assert_eq!(client.call("CLIENT UNPAUSE"), "OK");
+        assert!(is_evicted());
     }
 
     #[cfg(not(feature = "simulation"))]
