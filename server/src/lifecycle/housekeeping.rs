@@ -56,6 +56,9 @@ pub async fn expire_keys(node: Arc<Node>) {
         platform::sleep_ms(std::mem::replace(&mut rest_ms, EXPIRY_PERIOD_MS)).await;
         followed.follow(&node).await;
         defrag.take_turn(&node, EXPIRY_BUDGET_US);
+        if keep_to_maxmemory(&node) {
+            rest_ms = EXPIRY_BEHIND_REST_MS;
+        }
         if node.tend_indexes(&mut scratch, EXPIRY_PERIOD_MS * 1000) {
             rest_ms = BUILDING_REST_MS;
         }
@@ -126,7 +129,6 @@ pub async fn once_a_second(node: Arc<Node>) {
         let now_ms = platform::monotonic_ms();
         sample(&node, now_ms - std::mem::replace(&mut sampled_ms, now_ms));
         node.diagnostics.hot_keys.end_if_due(now_ms);
-        keep_to_maxmemory(&node);
         if let Some(cluster) = &node.cluster {
             let view = cluster.view();
             node.migration.states.remove_outdated(&view, platform::monotonic_ms());
@@ -245,9 +247,13 @@ fn crowding_input(node: &Node, bytes_per_second: u64) -> u64 {
 
 /// Evicts keys as `maxmemory-policy` says even while no client writes, because `maxmemory` may have been
 /// lowered. Nothing is evicted while writes are paused, because the log must not grow during a handover.
-fn keep_to_maxmemory(node: &Node) {
+/// Returns whether the time for this turn has run out before the work was done.
+fn keep_to_maxmemory(node: &Node) -> bool {
     const BUDGET_MS: u64 = 10;
     let config = node.config.snapshot();
+    if config.maxmemory_policy == MaxmemoryPolicy::Noeviction || !node.is_over_memory(&config) {
+        return false;
+    }
     let began_ms = platform::monotonic_ms();
     let mut scratch = Scratch::default();
     let mut rng = platform::rng();
@@ -255,13 +261,13 @@ fn keep_to_maxmemory(node: &Node) {
         && !node.is_replica()
         && !node.store.log().positions().lacks_replicas()
         && node.pause.wait_if_held(true, platform::wall_clock_ms()).is_none()
-        && config.maxmemory_policy != MaxmemoryPolicy::Noeviction
-        && platform::monotonic_ms().saturating_sub(began_ms) < BUDGET_MS
+        && eviction::make_room(node, &config, 0, &mut scratch, &mut rng) == Room::Enough
     {
-        if eviction::make_room(node, &config, 0, &mut scratch, &mut rng) != Room::Enough {
-            return;
+        if platform::monotonic_ms().saturating_sub(began_ms) >= BUDGET_MS {
+            return true;
         }
     }
+    false
 }
 
 /// Reads log and slot snapshots at `scrub-rate` to find damage, again and again.
@@ -394,7 +400,7 @@ mod tests {
         assert_eq!(client.call("CLIENT PAUSE 600000 WRITE"), "OK");
         assert_eq!(client.call("CONFIG SET maxmemory 1 maxmemory-policy allkeys-lru"), "OK");
         let is_evicted = || {
-            (0..10).for_each(|_| keep_to_maxmemory(&test.node));
+            keep_to_maxmemory(&test.node);
             test.node.store.slots().key_count() == 0
         };
         assert!(!is_evicted());
