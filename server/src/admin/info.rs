@@ -658,11 +658,14 @@ fn keyspace(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     for (number, (keys, volatile)) in slots.with_settled_counts(|| Vec::from_iter(of_each)) {
         if keys > 0 {
             let ttl_ms = survey.expiries.get(number as usize).map_or(0, |found| found.average_ttl_ms);
-            // Valkey and Redis have different names for the number of hashes with fields that expire. Both
-            // names come after the fields that older clients know.
-            let hashes = slots.with_volatile_fields(DatabaseId(number as u8));
             text.push_str(&format!("db{number}:keys={keys},expires={volatile},avg_ttl={ttl_ms}"));
-            text.push_str(&format!(",keys_with_volatile_items={hashes},subexpiry={hashes}"));
+            // Valkey and Redis have different names for the number of hashes with fields that expire. Both
+            // are left out when the number is 0, because many versions of redis_exporter report 0 keys for a
+            // line with five fields.
+            match slots.with_volatile_fields(DatabaseId(number as u8)) {
+                0 => {}
+                hashes => text.push_str(&format!(",keys_with_volatile_items={hashes},subexpiry={hashes}")),
+            }
             text.push_str("\r\n");
         }
     }

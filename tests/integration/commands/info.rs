@@ -81,9 +81,8 @@ fn the_fields_that_collectors_read_from_redis_8_and_valkey_9_have_their_values()
     run(&mut client, "SET short 1 PX 1; SET key 1");
     wait_for(&mut client, "expired_keys_active", || {});
     assert!(client.call_line("RESTORE copy 0 damaged").is_error_code("ERR"));
-    let names =
-        ["dump_payload_sanitizations", "subexpiry", "allocator_rss_ratio", "paused_timeout_milliseconds"];
-    assert_eq!(stats(&mut client, names), [1.0, 0.0, 1.0, 0.0]);
+    let names = ["dump_payload_sanitizations", "allocator_rss_ratio", "paused_timeout_milliseconds"];
+    assert_eq!(stats(&mut client, names), [1.0, 1.0, 0.0]);
     run(&mut client, "CLIENT PAUSE 100000000 WRITE");
     let names = ["paused_timeout_milliseconds", "used_memory_peak_time", "server_time_usec", "lru_clock"];
     let [pause_ms, peak_at_s, now_us, lru_clock] = stats(&mut client, names);
@@ -93,6 +92,17 @@ fn the_fields_that_collectors_read_from_redis_8_and_valkey_9_have_their_values()
     for field in ["paused_reason:client_pause", "tls_server_cert_expires_in_seconds:0"] {
         assert!(text.contains(field), "{text}");
     }
+}
+
+#[test]
+fn the_line_of_a_database_has_three_fields_until_a_field_of_a_hash_has_an_expiry_time() {
+    let node = start(&[]);
+    let mut client = node.client();
+    run(&mut client, "HSET hash field 1");
+    let text = client.call(&["INFO", "keyspace"]).text();
+    assert!(text.lines().any(|line| line == "db0:keys=1,expires=0,avg_ttl=0"), "{text}");
+    run(&mut client, "HEXPIRE hash 100000 FIELDS 1 field");
+    assert_eq!(stats(&mut client, ["subexpiry", "keys_with_volatile_items"]), [1.0, 1.0]);
 }
 
 #[test]
