@@ -34,7 +34,13 @@ pub(super) fn changed_by(mutation: &Mutation<'_>, keys: &Keyspace) -> Vec<Box<[u
 }
 
 /// Calls `publish` with the channel and the text of each message that names the fields of an event.
-pub(super) fn publish(event: &Event, wanted: KeyEvents, mut publish: impl FnMut(Vec<u8>, &[u8])) {
+/// `repeated_bytes` counts the bytes of keys that the request's events have repeated for the class `I`.
+pub(super) fn publish(
+    event: &Event,
+    wanted: KeyEvents,
+    repeated_bytes: &mut usize,
+    mut publish: impl FnMut(Vec<u8>, &[u8]),
+) {
     let Event { name, database, key, fields, .. } = event;
     if fields.is_empty() {
         return;
@@ -53,10 +59,9 @@ pub(super) fn publish(event: &Event, wanted: KeyEvents, mut publish: impl FnMut(
     }
     // A subscriber could not tell where a key with a line break ends. A long key would be repeated for each
     // field, which could fill the memory.
-    if wanted.has('I')
-        && !key.contains(&b'\n')
-        && key.len().saturating_mul(fields.len()) <= REPEATED_BYTES_MAX
-    {
+    let total_bytes = repeated_bytes.saturating_add(key.len().saturating_mul(fields.len()));
+    if wanted.has('I') && !key.contains(&b'\n') && total_bytes <= REPEATED_BYTES_MAX {
+        *repeated_bytes = total_bytes;
         fields.iter().for_each(|field| publish(channel("subkeyspaceitem", &[key, b"\n", field]), name));
     }
     if wanted.has('V') {
@@ -64,6 +69,6 @@ pub(super) fn publish(event: &Event, wanted: KeyEvents, mut publish: impl FnMut(
     }
 }
 
-/// The channels of the class `I` repeat a key up to this many bytes for one event. An event beyond that is
-/// not published on these channels.
+/// The channels of the class `I` repeat keys up to this many bytes for one request, which may be a script or
+/// a transaction. An event beyond that is not published on these channels.
 const REPEATED_BYTES_MAX: usize = 64 << 20;

@@ -89,6 +89,7 @@ impl Recorder {
         state.earlier = 0;
         let events = std::mem::take(&mut state.events);
         let mut publications = Vec::with_capacity(events.len());
+        let mut repeated_bytes = 0;
         for event in events {
             let Event { class, name, database, key, .. } = &event;
             if *class == PUBLISHED {
@@ -106,7 +107,7 @@ impl Recorder {
             if self.wanted.has('E') {
                 publish(format!("__keyevent@{database}__:{name}").into_bytes(), key);
             }
-            fields::publish(&event, self.wanted, publish);
+            fields::publish(&event, self.wanted, &mut repeated_bytes, publish);
         }
         publications.extend(published);
         publications
@@ -481,6 +482,19 @@ mod tests {
         recorder.begins(&[b"RESTORE", b"b", b"0", b"", b"REPLACE"]);
         recorder.changed(DatabaseId::ZERO, &between[1], false, true);
         assert_eq!(recorder.take()[0].published.channel, b"__keyevent@0__:new".to_vec());
+    }
+
+    #[test]
+    fn the_events_of_one_request_share_the_limit_for_repeated_keys() {
+        let recorder = Recorder { wanted: KeyEvents::parse("hI").unwrap(), state: RefCell::default() };
+        let long_key = vec![b'k'; 1 << 20];
+        for key in [&long_key[..], &long_key[..], &b"short"[..]] {
+            let fields = vec![Box::<[u8]>::from(&b"field"[..]); 40];
+            let event =
+                Event { class: 'h', name: "hset", database: DatabaseId::ZERO, key: key.into(), fields };
+            recorder.state.borrow_mut().events.push(event);
+        }
+        assert_eq!(recorder.take().len(), 2 * 40, "only the second event exceeds the limit");
     }
 
     #[test]
