@@ -1,6 +1,7 @@
 //! The Unix socket for clients (`unixsocket`).
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
@@ -11,20 +12,23 @@ use crate::config::Config;
 use crate::node::Node;
 use crate::platform::unix_listener::{self, UnixListener};
 
-/// Creates the socket, if the configuration has one.
+/// Creates the socket, if the configuration has one. A relative path begins at the data directory, as in
+/// Redis.
 ///
 /// # Errors
 /// A message for the operator, if the socket cannot be created.
 pub fn bind(config: &Config) -> Result<Option<UnixListener>, String> {
     const OWNER_ONLY: u32 = 0o700;
-    let path = &config.unixsocket;
-    if path.is_empty() {
+    if config.unixsocket.is_empty() {
         return Ok(None);
     }
+    let path = Path::new(&config.dir).join(&config.unixsocket);
     let mode = if config.unixsocketperm.0 == 0 { OWNER_ONLY } else { config.unixsocketperm.0 };
     let backlog = i32::try_from(config.tcp_backlog).unwrap_or(i32::MAX);
-    let listener = unix_listener::bind(path.as_ref(), mode, backlog);
-    listener.map(Some).map_err(|error| format!("cannot listen on {path} (option unixsocket): {error}"))
+    let listener = unix_listener::bind(&path, mode, backlog);
+    listener
+        .map(Some)
+        .map_err(|error| format!("cannot listen on {} (option unixsocket): {error}", path.display()))
 }
 
 /// Accepts connections until the task is dropped, and gives each to the next worker.

@@ -76,6 +76,12 @@ fn a_node_takes_neither_a_socket_that_is_in_use_nor_another_file() {
 }
 
 #[test]
+fn a_relative_path_begins_at_the_data_directory() {
+    let node = Node::temporary(BINARY, &["--unixsocket", "relative.sock"]);
+    connect(&node.directory().join("relative.sock"));
+}
+
+#[test]
 fn port_0_turns_tcp_off_on_a_node_with_a_socket() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("socket");

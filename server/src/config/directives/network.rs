@@ -59,7 +59,8 @@ directives! {
     /// Maximum memory for the requests and replies of all clients. Above this limit the largest clients are
     /// disconnected. 0 means no limit.
     maxmemory_clients: MemoryShare = row("maxmemory-clients", ValueKind::MemoryOrPercent, "0"),
-    /// The path of a Unix socket for clients. An empty value means that there is no such socket.
+    /// The path of a Unix socket for clients. An empty value means that there is no such socket. A relative
+    /// path begins at `dir`.
     unixsocket: String = text("unixsocket", "").fixed()
         .note("On a member of a replica set, the socket behaves like `service-port`. CLIENT LIST shows its \
             clients with the address `127.0.0.1:0` and the flag `U`."),
