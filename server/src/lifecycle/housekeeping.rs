@@ -251,6 +251,11 @@ fn crowding_input(node: &Node, bytes_per_second: u64) -> u64 {
 fn keep_to_maxmemory(node: &Node) -> bool {
     const BUDGET_MS: u64 = 10;
     let config = node.config.snapshot();
+    // Eviction need not make up at once for growth that has fitted below `maxmemory`, or that another master
+    // has allowed. Otherwise one write would have to evict all of the excess after `maxmemory` is lowered.
+    if !node.is_over_memory(&config) || node.is_replica() {
+        node.take_data_growth_bytes();
+    }
     if config.maxmemory_policy == MaxmemoryPolicy::Noeviction || !node.is_over_memory(&config) {
         return false;
     }

@@ -27,6 +27,19 @@ impl Node {
         slots.own_bytes() + slots.memory_bytes() + self.index_bytes() + self.memory.clients.bytes()
     }
 
+    /// By how many bytes the data have grown since the previous call, as if no key had been evicted. The first
+    /// call returns 0.
+    pub fn take_data_growth_bytes(&self) -> u64 {
+        let bytes = self.store.slots().memory_bytes();
+        self.memory.seen_data_bytes.lock().replace(bytes).map_or(0, |seen| bytes.saturating_sub(seen))
+    }
+
+    /// Keeps the eviction of this many bytes from hiding growth from [`Self::take_data_growth_bytes`].
+    pub fn note_evicted_bytes(&self, bytes: u64) {
+        let mut seen = self.memory.seen_data_bytes.lock();
+        *seen = seen.map(|seen| seen.saturating_sub(bytes));
+    }
+
     /// Memory of slots, data and clients' buffers, bytes, as last measured.
     pub fn used_memory_bytes(&self) -> u64 {
         self.memory.used_bytes.load(Ordering::Relaxed)

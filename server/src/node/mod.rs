@@ -299,6 +299,9 @@ struct MeasuredMemory {
     peak_bytes: AtomicU64,
     /// When `peak_bytes` was last raised (wall clock).
     peak_at_ms: AtomicU64,
+    /// The memory of the data when [`Node::take_data_growth_bytes`] was last called, minus the keys that were
+    /// evicted since. It is `None` before the first call.
+    seen_data_bytes: Mutex<Option<u64>>,
     /// The memory of clients' buffers.
     clients: client_memory::Sample,
 }

@@ -112,9 +112,10 @@ fn evict(
     rng: &mut fastrand::Rng,
 ) -> Room {
     let policy = config.maxmemory_policy;
-    // A write can add far more memory to search indexes than the size of its request. That amount is known
-    // only afterwards, so the next eviction frees it.
-    let owed_bytes = new_bytes.saturating_add(node.take_index_growth_bytes() as usize);
+    // A write can add far more memory than the size of its request: to search indexes, or to the data, as
+    // SETBIT and BF.RESERVE do. That amount is known only afterwards, so the next eviction frees it.
+    let data_bytes = new_bytes.max(node.take_data_growth_bytes() as usize);
+    let owed_bytes = data_bytes.saturating_add(node.take_index_growth_bytes() as usize);
     let mut freed = 0;
     for evicted in 0..KEYS_PER_COMMAND_MAX {
         let is_enough = evicted >= KEYS_PER_COMMAND && freed >= owed_bytes;
@@ -128,7 +129,10 @@ fn evict(
             return Room::Full;
         }
         match evict_one(node, config, scratch, rng, Recorder::new(config).as_ref()) {
-            Ok(bytes) => freed += bytes,
+            Ok(bytes) => {
+                node.note_evicted_bytes(bytes as u64);
+                freed += bytes;
+            }
             Err(room) if node.is_over_memory(config) => return room,
             Err(_) => break,
         }
@@ -353,6 +357,23 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(1);
         assert_eq!(make_room(&test.node, &config, 0, &mut Scratch::default(), &mut rng), Room::Enough);
         assert!(test.node.all_memory_bytes() < maxmemory + 200_000);
+    }
+
+    #[test]
+    fn eviction_frees_the_memory_that_short_commands_have_added() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        (0..3000).for_each(|key| drop(client.call(&format!("SET {key} {} EX 600", "x".repeat(1000)))));
+        let maxmemory = test.node.all_memory_bytes();
+        let config = Config { maxmemory, ..config_with(MaxmemoryPolicy::VolatileTtl) };
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut evict = || make_room(&test.node, &config, 0, &mut Scratch::default(), &mut rng);
+        assert_eq!(evict(), Room::Enough);
+        for number in 0..3 {
+            assert_eq!(client.call(&format!("SETBIT bitmap{number} 4000000 1")), "0");
+            assert_eq!(evict(), Room::Enough);
+            assert!(test.node.all_memory_bytes() < maxmemory + 200_000, "after bitmap {number}");
+        }
     }
 
     #[test]
