@@ -398,6 +398,18 @@ mod tests {
 
     #[cfg(not(feature = "simulation"))]
     #[test]
+    fn background_eviction_asks_for_an_early_turn_until_it_has_reached_the_limit() {
+        let test = crate::node::testing::TestNode::standalone();
+        let mut client = test.client();
+        (0..50_000).for_each(|key| drop(client.call(&format!("SET {key} 1"))));
+        assert!(!keep_to_maxmemory(&test.node));
+        assert_eq!(client.call("CONFIG SET maxmemory 1 maxmemory-policy allkeys-lru"), "OK");
+        while keep_to_maxmemory(&test.node) {}
+        assert_eq!(test.node.store.slots().key_count(), 0);
+    }
+
+    #[cfg(not(feature = "simulation"))]
+    #[test]
     fn no_key_is_evicted_while_writes_are_paused() {
         let test = crate::node::testing::TestNode::standalone();
         let mut client = test.client();

@@ -49,16 +49,6 @@ fn a_large_key_makes_room_before_its_memory_is_freed() {
 }
 
 #[test]
-fn a_node_without_writes_soon_reaches_a_lowered_limit() {
-    let node = Node::temporary(crate::BINARY, &["--maxmemory-policy", "allkeys-lru"]);
-    let mut client = node.client();
-    client.call(&["EVAL", "for i = 1, 50000 do redis.call('set', i, 1) end", "0"]);
-    assert_eq!(client.say("DBSIZE"), "50000");
-    assert_eq!(client.say("CONFIG SET maxmemory 1"), "OK");
-    wait_until("all keys are evicted", || client.say("DBSIZE") == "0");
-}
-
-#[test]
 fn a_pop_is_refused_whole_if_its_elements_in_flight_would_exceed_the_margin() {
     let node = Node::temporary(crate::BINARY, &["--maxmemory", "20mb", "--at-least-once-keys", "jobs"]);
     let mut client = node.client();
