@@ -8,8 +8,9 @@ use smallvec::SmallVec;
 
 use crate::config::MaxmemoryPolicy;
 
-/// The number of candidates that are kept.
-const CANDIDATES_MAX: usize = 16;
+/// The number of candidates that are kept. Redis keeps 16. Our samples may come from a single slot, and all
+/// keys of a slot may be in use if they share a hash tag, so more samples in a row can lack a cold key.
+const CANDIDATES_MAX: usize = 32;
 /// A longer key is not kept after the sample that has found it, so that the pool stays small.
 const KEY_BYTES_MAX: usize = 4096;
 
@@ -91,7 +92,7 @@ mod tests {
         fastrand::Rng::with_seed(1).shuffle(&mut times);
         let sample = times.iter().map(|&time| candidate(time, if time <= 1 { 5000 } else { 1 }));
         assert_eq!(pool.take_best(policy, sample).map(|it| it.worth.time), Some(0));
-        assert_eq!(drain(&mut pool, policy), Vec::from_iter(2..16));
+        assert_eq!(drain(&mut pool, policy), Vec::from_iter(2..CANDIDATES_MAX as i64));
         pool.take_best(policy, [candidate(1, 1), candidate(2, 1)]);
         assert_eq!(drain(&mut pool, MaxmemoryPolicy::VolatileTtl), [0; 0]);
     }

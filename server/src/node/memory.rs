@@ -27,8 +27,8 @@ impl Node {
         slots.own_bytes() + slots.memory_bytes() + self.index_bytes() + self.memory.clients.bytes()
     }
 
-    /// By how many bytes the data have grown since the previous call, as if no key had been evicted. The first
-    /// call returns 0.
+    /// By how many bytes the data have grown since the previous call, as if no key had been evicted. The
+    /// first call returns 0.
     pub fn take_data_growth_bytes(&self) -> u64 {
         let bytes = self.store.slots().memory_bytes();
         self.memory.seen_data_bytes.lock().replace(bytes).map_or(0, |seen| bytes.saturating_sub(seen))

@@ -8,10 +8,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use holdfast_commands::partitioned_set::is_partitioned;
-use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId};
 use holdfast_storage::keyspace::{Among, KeyUsage};
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::slots::prefetch_batch::{Draw, prefetch_draws};
 use holdfast_storage::slots::{MigrationPhase, Scratch, Slot, SlotCounts, Slots};
 use smallvec::SmallVec;
 
@@ -24,6 +23,8 @@ use crate::{blocking, platform};
 
 /// A higher `maxmemory-samples` counts as this number, which is also the limit of Redis.
 const SAMPLES_MAX: usize = 64;
+/// At most this many keys of a sample are drawn from one slot at a time.
+const KEYS_PER_SLOT_MAX: usize = 5;
 /// Sampling ends after this many failed draws. A draw fails if its slot is locked or migrating, or if its key
 /// must not be evicted.
 const FAILED_DRAWS_MAX: usize = 32;
@@ -37,6 +38,8 @@ const KEYS_PER_COMMAND_MAX: usize = 1 << 16;
 const EXPIRED_BATCHES: Range<usize> = 8..128;
 /// How long the search for a key waits for a locked slot.
 const SLOT_TIMEOUT: Duration = Duration::from_millis(2);
+
+type Sample = SmallVec<Candidate, 5>;
 
 /// Whether a command that adds data may run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -190,7 +193,7 @@ fn sample(
     count: usize,
     now_ms: u64,
     rng: &mut fastrand::Rng,
-) -> Result<SmallVec<Candidate, 5>, Room> {
+) -> Result<Sample, Room> {
     let counts_of = |database| -> &SlotCounts {
         let counts = slots.counts(database);
         if policy.is_volatile() { &counts.volatile } else { &counts.keys }
@@ -198,25 +201,23 @@ fn sample(
     let totals = slots.used_databases().map(|database| (database, counts_of(database).total()));
     let totals: SmallVec<(DatabaseId, u64), 4> = totals.filter(|(_, total)| *total > 0).collect();
     let all: u64 = totals.iter().map(|(_, total)| total).sum();
-    let mut next_draw = || {
+    // Several keys of one slot cost far fewer cache misses than keys of different slots. But a slot must have
+    // several times as many keys as are drawn from it, or the sample would repeat keys.
+    let per_slot = ((all / (3 * u64::from(SLOT_COUNT))) as usize).clamp(1, KEYS_PER_SLOT_MAX);
+    let mut drawn = Sample::new();
+    for _ in 0..count + FAILED_DRAWS_MAX {
+        let wanted = per_slot.min(count - drawn.len());
+        if wanted == 0 {
+            break;
+        }
         let mut rank = rng.u64(..all.max(1));
-        let (database, _) = *totals
-            .iter()
-            .find(|(_, total)| rank.checked_sub(*total).inspect(|left| rank = *left).is_none())?;
-        let (slot, _) = counts_of(database).locate(rank)?;
-        Some(Draw { slot, database, rng: rng.fork() })
-    };
-    let mut drawn = SmallVec::new();
-    let mut draws_left = count + FAILED_DRAWS_MAX;
-    while let missing @ 1.. = draws_left.min(count - drawn.len()) {
-        draws_left -= missing;
-        let draws: SmallVec<Draw, 5> = (0..missing).filter_map(|_| next_draw()).collect();
-        // Without this, waiting for memory takes nearly half the time of a pipelined SET that evicts.
-        prefetch_draws(slots, &draws, among(policy));
-        for Draw { slot: id, database, mut rng } in draws {
-            slots.with_if_unlocked(id, |slot| {
-                drawn.extend(draw_from(id, slot, database, policy, now_ms, &mut rng));
-            });
+        let contains_rank = |total: u64| rank.checked_sub(total).inspect(|left| rank = *left).is_none();
+        if let Some(position) = totals.iter().map(|(_, total)| *total).position(contains_rank)
+            && let (database, _) = totals[position]
+            && let Some((id, _)) = counts_of(database).locate(rank)
+        {
+            let draw = Draw { id, database, policy, now_ms };
+            slots.with_if_unlocked(id, |slot| draw.add_keys(slot, wanted, rng, &mut drawn));
         }
     }
     if !drawn.is_empty() {
@@ -224,42 +225,47 @@ fn sample(
     }
     // Search every slot that contains keys before a write is rejected for lack of memory.
     let mut room = Room::Full;
-    let found = totals.iter().find_map(|&(database, _)| {
-        counts_of(database).occupied().find_map(|id| {
+    for &(database, _) in &totals {
+        for id in counts_of(database).occupied() {
             // Wait for at most one slot, because the worker has other clients to serve.
             let timeout = if room == Room::Full { SLOT_TIMEOUT } else { Duration::ZERO };
-            let any = |slot: &Slot| {
-                (0..FAILED_DRAWS_MAX).find_map(|_| draw_from(id, slot, database, policy, now_ms, rng))
-            };
-            slots.with_timeout(id, timeout, any).unwrap_or_else(|| {
+            let draw = Draw { id, database, policy, now_ms };
+            let add_keys = |slot: &Slot| draw.add_keys(slot, FAILED_DRAWS_MAX, rng, &mut drawn);
+            if slots.with_timeout(id, timeout, add_keys).is_none() {
                 room = Room::Later;
-                None
-            })
-        })
-    });
-    drawn.push(found.ok_or(room)?);
-    Ok(drawn)
+            }
+            if !drawn.is_empty() {
+                drawn.truncate(count);
+                return Ok(drawn);
+            }
+        }
+    }
+    Err(room)
 }
 
-/// A random key of one slot and database; `None` if that key must not be evicted.
-fn draw_from(
+/// Where and how random keys are drawn.
+struct Draw {
     id: SlotId,
-    slot: &Slot,
     database: DatabaseId,
     policy: MaxmemoryPolicy,
     now_ms: u64,
-    rng: &mut fastrand::Rng,
-) -> Option<Candidate> {
-    if slot.migration_phase() != MigrationPhase::None {
-        // The slot belongs to another shard, or soon will.
-        return None;
-    }
-    let usage = slot.keyspace(database).random_usage(among(policy), rng, now_ms)?;
-    Some(Candidate { slot: id, database, worth: worth_of(usage, policy)?, key: usage.key().into() })
 }
 
-fn among(policy: MaxmemoryPolicy) -> Among {
-    if policy.is_volatile() { Among::Volatile } else { Among::All }
+impl Draw {
+    /// Draws `count` keys from the slot, and adds those that may be evicted to `drawn`.
+    fn add_keys(self, slot: &Slot, count: usize, rng: &mut fastrand::Rng, drawn: &mut Sample) {
+        let Self { id, database, policy, now_ms } = self;
+        if slot.migration_phase() != MigrationPhase::None {
+            // The slot belongs to another shard, or soon will.
+            return;
+        }
+        let among = if policy.is_volatile() { Among::Volatile } else { Among::All };
+        slot.keyspace(database).sample(among, count, rng, now_ms, |usage| {
+            if let Some(worth) = worth_of(usage, policy) {
+                drawn.push(Candidate { slot: id, database, worth, key: usage.key().into() });
+            }
+        });
+    }
 }
 
 /// How much a key is worth keeping; `None` if the policy must not evict the key.
@@ -320,6 +326,26 @@ mod tests {
             let kept: usize = client.call(&format!("EXISTS {}", sessions.join(" "))).parse().unwrap();
             assert!(lost_range.contains(&(SESSIONS - kept)), "{kept} with {maxmemory_samples} samples");
         }
+    }
+
+    #[test]
+    fn sessions_that_share_a_hash_tag_stay_although_samples_come_from_single_slots() {
+        const SESSIONS: usize = 175_000;
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        let mut rng = fastrand::Rng::with_seed(1);
+        let config = config_with(MaxmemoryPolicy::VolatileTtl);
+        for (prefix, count, seconds) in [("{sessions}", SESSIONS, 86_400), ("cached", 80_000, 6000)] {
+            for first in (0..count).step_by(1000) {
+                let pairs = String::from_iter((first..first + 1000).map(|key| format!(" {prefix}{key} 1")));
+                assert_eq!(client.call(&format!("MSETEX 1000{pairs} EX {seconds}")), "1");
+            }
+        }
+        (0..5000).for_each(|_| _ = evict_next(&test, &config, &mut rng));
+        let id = SlotId::from_key(b"sessions");
+        let count_keys = |slot: &Slot| slot.keyspace(DatabaseId::ZERO).len();
+        let kept = test.node.store.slots().with_timeout(id, Duration::from_secs(60), count_keys).unwrap();
+        assert!(kept + 30 > SESSIONS, "{kept} are left");
     }
 
     #[test]

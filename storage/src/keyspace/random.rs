@@ -1,10 +1,10 @@
-//! Draws random keys, and prefetches the memory that a draw will read.
+//! Draws random keys.
 
 use fastrand::Rng;
+use smallvec::SmallVec;
 
 use super::{KeyUsage, Keyspace, is_live};
-use crate::types::prefetch::prefetch_all;
-use crate::types::table::{KeyInElement, Keyed};
+use crate::types::table::Keyed;
 
 /// The keys among which a random key is drawn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,43 +15,36 @@ pub enum Among {
     Volatile,
 }
 
-/// Prefetches one of the dependent reads of a draw, and itself reads only what earlier stages have fetched.
-/// It gets a copy of the draw's generator, so that it makes the same choices as the draw.
-type Stage = fn(&Keyspace, &mut Rng) -> Option<()>;
-
-impl Among {
-    /// The stages that prefetch [`Keyspace::random_usage`]. They assume that no key has expired.
-    pub(crate) fn prefetch_stages(self) -> &'static [Stage] {
-        match self {
-            Self::All => &[
-                |keyspace, rng| (!keyspace.is_empty()).then(|| keyspace.keys.prefetch_random(rng)),
-                |keyspace, rng| keyspace.keys.random(rng).map(Keyed::prefetch),
-            ],
-            Self::Volatile => &[
-                |keyspace, _| keyspace.key_expiries().map(prefetch_all),
-                |keyspace, rng| {
-                    let expiries = keyspace.key_expiries()?;
-                    expiries.prefetch(0);
-                    rng.choice(0..expiries.len()).map(|rank| expiries.prefetch(rank))
-                },
-                |keyspace, rng| keyspace.hash_of_volatile(rng).map(|hash| keyspace.keys.prefetch_home(hash)),
-                |keyspace, rng| {
-                    let hash = keyspace.hash_of_volatile(rng);
-                    hash.map(|hash| keyspace.keys.prefetch_elements(&KeyInElement, hash))
-                },
-            ],
-        }
-    }
-}
-
 impl Keyspace {
     /// A random key that has not expired, each equally likely; `None` when 100 draws found only expired ones.
     pub fn random_key(&self, rng: &mut Rng, now_ms: u64) -> Option<&[u8]> {
         self.random_usage(Among::All, rng, now_ms).map(KeyUsage::key)
     }
 
+    /// Calls `show` with up to `count` random keys that have not expired. Each is drawn independently, so a key
+    /// may be shown twice.
+    pub fn sample(
+        &self,
+        among: Among,
+        count: usize,
+        rng: &mut Rng,
+        now_ms: u64,
+        mut show: impl FnMut(KeyUsage<'_>),
+    ) {
+        // All keys are drawn before any is read, so that their cache misses overlap. Drawing from the table
+        // also takes fewer misses than drawing from the expiry index, which is only the fallback.
+        let drawn = (0..count).filter_map(|_| self.keys.random(rng)).inspect(|entry| entry.prefetch());
+        for entry in SmallVec::<_, 8>::from_iter(drawn) {
+            if is_live(entry, now_ms) && (among == Among::All || entry.expires_at_ms().is_some()) {
+                show(KeyUsage(entry));
+            } else if let Some(usage) = self.random_usage(among, rng, now_ms) {
+                show(usage);
+            }
+        }
+    }
+
     /// Like [`Self::random_key`], and tells how the key has been used.
-    pub fn random_usage(&self, among: Among, rng: &mut Rng, now_ms: u64) -> Option<KeyUsage<'_>> {
+    fn random_usage(&self, among: Among, rng: &mut Rng, now_ms: u64) -> Option<KeyUsage<'_>> {
         const DRAWS: usize = 100;
         let entry = match among {
             Among::All if self.is_empty() => return None,
@@ -70,9 +63,5 @@ impl Keyspace {
         // Usually nothing is due, and a binary search would read several more cache lines.
         let due_count = if is_due(&expiries.get(0)?) { expiries.rank(is_due) } else { 0 };
         expiries.get(rng.choice(due_count..expiries.len())?)
-    }
-
-    fn hash_of_volatile(&self, rng: &mut Rng) -> Option<u64> {
-        self.random_expiry(rng, 0).map(|(_, hash)| hash)
     }
 }

@@ -7,7 +7,6 @@
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
 use smallvec::SmallVec;
 
-use crate::keyspace::Among;
 use crate::log::format::view_checked_record;
 use crate::mutation::peek_key;
 use crate::slots::Slots;
@@ -69,31 +68,6 @@ pub(super) fn prefetch_slots(slots: &Slots, database: DatabaseId, from: u16) -> 
         });
     }
     next.last().map_or(SLOT_COUNT, |id| id.number() + 1)
-}
-
-/// A random key that is about to be drawn with [`crate::keyspace::Keyspace::random_usage`].
-pub struct Draw {
-    /// The key's slot.
-    pub slot: SlotId,
-    /// The key's database.
-    pub database: DatabaseId,
-    /// The generator that will choose the key within its slot.
-    pub rng: fastrand::Rng,
-}
-
-/// Prefetches the keys that these draws will find.
-pub fn prefetch_draws(slots: &Slots, draws: &[Draw], among: Among) {
-    if draws.len() < 2 {
-        return;
-    }
-    draws.iter().for_each(|draw| slots.prefetch(draw.slot));
-    for stage in among.prefetch_stages() {
-        for draw in draws {
-            slots.with_if_unlocked(draw.slot, |slot| {
-                stage(slot.keyspace(draw.database), &mut draw.rng.clone());
-            });
-        }
-    }
 }
 
 /// Collects up to [`BATCH_MAX`] keys and prefetches them together.

@@ -9,7 +9,6 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::prefetch::prefetch_all;
 use super::relocation::{Progress, Relocation};
 
 /// The maximum number of elements in a leaf. A leaf that would exceed it is split.
@@ -287,23 +286,14 @@ impl<T: Copy> RankTree<T> {
     }
 
     /// The element with this rank; `None` beyond the end.
-    pub fn get(&self, rank: usize) -> Option<T> {
-        self.element(rank).copied()
-    }
-
-    /// Prefetches the element with this rank. This reads the inner nodes above the element.
-    pub(crate) fn prefetch(&self, rank: usize) {
-        self.element(rank).into_iter().for_each(prefetch_all);
-    }
-
-    fn element(&self, mut rank: usize) -> Option<&T> {
+    pub fn get(&self, mut rank: usize) -> Option<T> {
         if rank >= self.length {
             return None;
         }
         let mut node = &self.root;
         loop {
             match node {
-                Node::Leaf(elements) => return elements.get(rank),
+                Node::Leaf(elements) => return elements.get(rank).copied(),
                 Node::Inner(children) => node = &children[child_of_rank(children, &mut rank)].node,
             }
         }

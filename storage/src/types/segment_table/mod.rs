@@ -449,21 +449,11 @@ impl<T> SegmentTable<T> {
     /// Picks a position in the table uniformly at random, and returns its element. Returns `None` if the
     /// position is free.
     pub(crate) fn at_random_place(&self, rng: &mut fastrand::Rng) -> Option<&T> {
-        let (line, place) = self.random_place(rng);
-        let line = self.line(line);
+        let line = self.line(rng.usize(..self.lines().max(1)));
+        let place = rng.usize(..Self::PLACES);
         // SAFETY: the tag is in the front of a line. When it is not 0 its place holds an element, and the
         // reference lives no longer than the borrow of the table.
         unsafe { (line.add(place).read() != 0).then(|| &*Self::element(line, place)) }
-    }
-
-    /// Prefetches the cache line that [`Self::at_random_place`] reads with the same generator.
-    pub(crate) fn prefetch_random_place(&self, rng: &mut fastrand::Rng) {
-        prefetch(self.line(self.random_place(rng).0));
-    }
-
-    /// The number of a line, and a place in that line.
-    fn random_place(&self, rng: &mut fastrand::Rng) -> (usize, usize) {
-        (rng.usize(..self.lines().max(1)), rng.usize(..Self::PLACES))
     }
 
     fn walk(&self) -> Walk<T> {

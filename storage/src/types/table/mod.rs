@@ -273,14 +273,6 @@ impl<T> Table<T> {
         }
     }
 
-    /// Prefetches what [`Table::random`] most likely reads with the same generator, if the table has only one
-    /// segment. Two places are fetched, because the first is often free.
-    pub(crate) fn prefetch_random(&self, rng: &mut fastrand::Rng) {
-        if let Form::One(elements) = &self.0 {
-            (0..2).for_each(|_| elements.prefetch_random_place(rng));
-        }
-    }
-
     /// Calls `show` with about `count` elements from `cursor` on (0: from the beginning). Returns the cursor
     /// with which to go on, or 0 when all were shown. An element that is in the table during a whole scan is
     /// shown at least once, whatever is added or removed meanwhile.
