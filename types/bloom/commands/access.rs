@@ -8,10 +8,9 @@ use crate::extension_types;
 
 /// The most items in one command. This bounds the command's record, which has 16 bytes for each new item.
 const ITEMS_MAX: usize = 1 << 20;
-/// The most items in one command, multiplied by the layers of its filter. Each item is looked up in every
-/// layer, so this bounds how long the command holds its slot. A filter whose layers double in capacity has
-/// fewer than 32 layers, and so takes [`ITEMS_MAX`] items.
-const LAYER_LOOKUPS_MAX: usize = 32 * ITEMS_MAX;
+/// The most bits that the lookups of one command may have to read. This bounds how long the command holds its
+/// slot: about a second, even if a client has crafted a filter in which no lookup ends early.
+const PROBES_MAX: usize = 1 << 28;
 
 /// The filter at `key`, if the key exists.
 ///
@@ -29,18 +28,20 @@ pub(super) fn filter<'d>(data: &'d LockedSlots<'_>, key: &[u8]) -> CommandResult
 /// Like [`filter`], for a command that looks up or adds `item_count` items.
 ///
 /// # Errors
-/// Also when the filter has too many layers for that many items.
+/// Also when the filter has too many hash functions for that many items.
 pub(super) fn filter_for_items<'d>(
     data: &'d LockedSlots<'_>,
     key: &[u8],
     item_count: usize,
 ) -> CommandResult<Option<&'d Filter>> {
     let filter = filter(data, key)?;
-    let layers = filter.map_or(0, |filter| filter.layers().len());
-    if item_count * layers > LAYER_LOOKUPS_MAX {
-        let items_max = LAYER_LOOKUPS_MAX / layers;
+    let layers = filter.map_or(&[][..], Filter::layers);
+    let probes: usize = layers.iter().map(|layer| usize::from(layer.shape.slices)).sum();
+    if item_count * probes > PROBES_MAX {
+        let items_max = PROBES_MAX / probes;
         let text = format!(
-            "ERR the filter has {layers} layers, so one command may have at most {items_max} items: send several commands"
+            "ERR the filter's layers have {probes} hash functions, so one command may have at most {items_max} items: \
+             send several commands"
         );
         return Err(CommandError::OwnLimit(text.into()));
     }

@@ -96,14 +96,15 @@ fn a_filter_with_many_layers_takes_fewer_items_in_one_command() {
     let items = String::from_iter((0..1024).map(|item| format!(" {item}")));
     tester.run(&format!("BF.INSERT f CAPACITY 1 EXPANSION 1 ITEMS{items}"));
     tester.run_dialogue("BF.INFO f FILTERS => [1024]");
+    let refusal = tester.run(&format!("BF.MEXISTS f{}", " 1023".repeat(100_000))).to_short_text();
+    let numbers = Vec::from_iter(refusal.split(' ').filter_map(|word| word.parse::<usize>().ok()));
+    let [hash_functions, items_max] = numbers[..] else { panic!("{refusal}") };
+    assert!(hash_functions > 7 * 1024 && items_max == (1 << 28) / hash_functions, "{refusal}");
     // The last item is in the layer that a lookup reads first, so the test is quick.
-    let most = " 1023".repeat(32_768);
+    let most = " 1023".repeat(items_max);
     for command in ["BF.MEXISTS f", "BF.MADD f", "BF.INSERT f ITEMS"] {
         assert!(tester.run(&format!("{command}{most}")).to_short_text().starts_with('['), "{command}");
-        assert_eq!(
-            tester.run(&format!("{command}{most} 1023")).to_short_text(),
-            "ERR the filter has 1024 layers, so one command may have at most 32768 items: send several commands"
-        );
+        assert_eq!(tester.run(&format!("{command}{most} 1023")).to_short_text(), refusal);
     }
 }
 
