@@ -15,6 +15,19 @@ impl Node {
         limit > 0 && self.all_memory_bytes() > limit && self.stays_over(limit)
     }
 
+    /// Whether the node is above `maxmemory` and eviction cannot change that. A cache is often a little above
+    /// its limit, because one command evicts only a part of the excess, and other workers add data meanwhile.
+    pub fn is_out_of_memory(&self, config: &Config) -> bool {
+        self.is_over_memory(config)
+            && (config.maxmemory_policy == MaxmemoryPolicy::Noeviction
+                || self.memory.has_nothing_to_evict.load(Ordering::Relaxed))
+    }
+
+    /// Records for [`Self::is_out_of_memory`] whether an attempt to make room found nothing more to delete.
+    pub fn set_has_nothing_to_evict(&self, has_nothing: bool) {
+        self.memory.has_nothing_to_evict.store(has_nothing, Ordering::Relaxed);
+    }
+
     #[cold]
     fn stays_over(&self, limit: u64) -> bool {
         self.memory.clients.recount_largest();

@@ -302,6 +302,8 @@ struct MeasuredMemory {
     /// The memory of the data when [`Node::take_data_growth_bytes`] was last called, minus the keys that were
     /// evicted since. It is `None` before the first call.
     seen_data_bytes: Mutex<Option<u64>>,
+    /// Whether the latest attempt to make room found nothing more to delete.
+    has_nothing_to_evict: AtomicBool,
     /// The memory of clients' buffers.
     clients: client_memory::Sample,
 }

@@ -67,6 +67,9 @@ pub fn make_room(
         Room::Full => evict(node, config, new_bytes, scratch, rng),
         room => room,
     };
+    if room != Room::Later {
+        node.set_has_nothing_to_evict(room == Room::Full);
+    }
     node.diagnostics.latency.add_if_slow("eviction-cycle", platform::monotonic_ms().saturating_sub(began_ms));
     room
 }
@@ -413,6 +416,18 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(1);
         assert_eq!(make_room(&test.node, &config, 0, &mut Scratch::default(), &mut rng), Room::Enough);
         assert!(client.call("DBSIZE").parse::<usize>().unwrap() >= 1000 - KEYS_PER_COMMAND);
+    }
+
+    #[test]
+    fn a_script_may_write_above_maxmemory_unless_nothing_can_be_evicted() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        (0..20_000).for_each(|key| drop(client.call(&format!("SET {key} 1"))));
+        let script = "EVAL return(redis.call('INCR',KEYS[1])) 1 counter";
+        assert_eq!(client.call("CONFIG SET maxmemory 1 maxmemory-policy volatile-lru"), "OK");
+        assert!(client.call(script).contains("OOM"));
+        assert_eq!(client.call("CONFIG SET maxmemory-policy allkeys-lru"), "OK");
+        assert_eq!(client.call(script), "1");
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub fn run_limited(
     work: impl FnOnce(RedisCalls<'_, '_, '_>) -> CommandResult,
 ) -> CommandResult {
     let config = node.config.snapshot();
-    let is_out_of_memory = node.is_over_memory(&config);
+    let is_out_of_memory = node.is_out_of_memory(&config);
     if let Some(flags) = flags {
         check_script(flags, node, context.data, &config, read_only, is_out_of_memory)?;
     }
