@@ -56,7 +56,7 @@ pub async fn expire_keys(node: Arc<Node>) {
         platform::sleep_ms(std::mem::replace(&mut rest_ms, EXPIRY_PERIOD_MS)).await;
         followed.follow(&node).await;
         defrag.take_turn(&node, EXPIRY_BUDGET_US);
-        if keep_to_maxmemory(&node) {
+        if turn.during(|| keep_to_maxmemory(&node)) {
             rest_ms = EXPIRY_BEHIND_REST_MS;
         }
         if node.tend_indexes(&mut scratch, EXPIRY_PERIOD_MS * 1000) {

@@ -130,6 +130,10 @@ fn evict(
         if is_enough || !node.is_over_memory(config) || !node.store.slots().are_open_to_commands() {
             break;
         }
+        // A pause may begin while a command evicts thousands of keys.
+        if node.pause.wait_if_held(true, platform::wall_clock_ms()).is_some() {
+            break;
+        }
         // An import target evicts nothing, because the source decides which keys exist.
         if policy == MaxmemoryPolicy::Noeviction || node.store.slots().refuses_writes() {
             return Room::Full;
@@ -428,6 +432,17 @@ mod tests {
         assert!(client.call(script).contains("OOM"));
         assert_eq!(client.call("CONFIG SET maxmemory-policy allkeys-lru"), "OK");
         assert_eq!(client.call(script), "1");
+    }
+
+    #[test]
+    fn an_eviction_that_was_admitted_before_a_pause_of_writes_stops() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        assert_eq!(client.call("SET key 1"), "OK");
+        assert_eq!(client.call("CLIENT PAUSE 600000 WRITE"), "OK");
+        let config = Config { maxmemory: 1, ..config_with(MaxmemoryPolicy::AllkeysLru) };
+        make_room(&test.node, &config, 0, &mut Scratch::default(), &mut fastrand::Rng::with_seed(1));
+        assert_eq!(test.node.store.slots().key_count(), 1);
     }
 
     #[test]
