@@ -247,6 +247,7 @@ fn crowding_input(node: &Node, bytes_per_second: u64) -> u64 {
 
 /// Evicts keys as `maxmemory-policy` says even while no client writes, because `maxmemory` may have been
 /// lowered. Nothing is evicted while writes are paused, because the log must not grow during a handover.
+/// After a handover, eviction waits for the clients' sessions, whose subscribers would miss its events.
 /// Returns whether the time for this turn has run out before the work was done.
 fn keep_to_maxmemory(node: &Node) -> bool {
     const BUDGET_MS: u64 = 10;
@@ -266,6 +267,7 @@ fn keep_to_maxmemory(node: &Node) -> bool {
         && !node.is_replica()
         && !node.store.log().positions().lacks_replicas()
         && node.pause.wait_if_held(true, platform::wall_clock_ms()).is_none()
+        && !node.service.arrivals.are_awaited()
         && eviction::make_room(node, &config, 0, &mut scratch, &mut rng) == Room::Enough
     {
         if platform::monotonic_ms().saturating_sub(began_ms) >= BUDGET_MS {
@@ -423,6 +425,21 @@ mod tests {
         assert!(!is_evicted());
         assert_eq!(client.call("CLIENT UNPAUSE"), "OK");
         assert!(is_evicted());
+    }
+
+    #[cfg(not(feature = "simulation"))]
+    #[test]
+    fn no_key_is_evicted_until_the_sessions_of_the_previous_master_have_arrived() {
+        let test = crate::node::testing::TestNode::standalone();
+        let mut client = test.client();
+        assert_eq!(client.call("SET key 1"), "OK");
+        test.node.service.arrivals.follow(holdfast_ids::Epoch(1));
+        assert_eq!(client.call("CONFIG SET maxmemory 1 maxmemory-policy allkeys-lru"), "OK");
+        keep_to_maxmemory(&test.node);
+        assert_eq!(test.node.store.slots().key_count(), 1);
+        test.node.service.arrivals.open(holdfast_ids::Epoch(2));
+        keep_to_maxmemory(&test.node);
+        assert_eq!(test.node.store.slots().key_count(), 0);
     }
 
     #[cfg(not(feature = "simulation"))]
