@@ -197,7 +197,9 @@ impl Gathered {
     /// deletes the key.
     pub fn store(self, data: &mut LockedSlots<'_>, key: &[u8]) -> Result<usize, Refusal> {
         data.has_room_for(self.bytes + 2 * self.count + (self.pieces.len() + 1) * (key.len() + 16))?;
+        let mut frequency = None;
         if data.get(key).is_some() {
+            frequency = data.keyspace(key).frequency(key, data.now_ms());
             data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
         }
         for piece in releasing(self.pieces) {
@@ -214,6 +216,10 @@ impl Gathered {
                     Mutation::SortedSetAdd { key, entries: entries.collect() }
                 }
             })?;
+        }
+        // As in Redis, a result that is often read and sometimes refreshed stays a frequently used key.
+        if let Some(frequency) = frequency {
+            data.keyspace(key).set_frequency(key, frequency);
         }
         data.make_pops_final(key)?;
         Ok(self.count)

@@ -49,6 +49,19 @@ fn a_large_key_makes_room_before_its_memory_is_freed() {
 }
 
 #[test]
+fn a_stored_result_keeps_the_frequency_of_its_destination() {
+    let options = ["--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0", "--lfu-decay-time", "0"];
+    let node = Node::temporary(crate::BINARY, &options);
+    let mut client = node.client();
+    client.run_all(&["SADD source 1", "SET result 1"]);
+    (0..50).for_each(|_| assert_eq!(client.say("TOUCH result"), "1"));
+    for command in ["SUNIONSTORE result source", "ZUNIONSTORE result 1 source", "SORT source STORE result"] {
+        assert_eq!(client.say(command), "1");
+        assert!(client.call(&["OBJECT", "FREQ", "result"]).integer() > 50, "{command}");
+    }
+}
+
+#[test]
 fn a_pop_is_refused_whole_if_its_elements_in_flight_would_exceed_the_margin() {
     let node = Node::temporary(crate::BINARY, &["--maxmemory", "20mb", "--at-least-once-keys", "jobs"]);
     let mut client = node.client();
