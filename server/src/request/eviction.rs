@@ -401,7 +401,8 @@ mod tests {
         let config = Config { maxmemory, ..config_with(MaxmemoryPolicy::VolatileTtl) };
         let mut rng = fastrand::Rng::with_seed(1);
         let mut evict = || make_room(&test.node, &config, 0, &mut Scratch::default(), &mut rng);
-        assert_eq!(evict(), Room::Enough);
+        // Background eviction makes this call while the node is below its limit.
+        test.node.take_data_growth_bytes();
         for number in 0..3 {
             assert_eq!(client.call(&format!("SETBIT bitmap{number} 4000000 1")), "0");
             assert_eq!(evict(), Room::Enough);

@@ -215,7 +215,8 @@ fn a_replica_moves_a_renamed_value_if_both_slots_stand_before_the_group_and_othe
             while slots.key_count() == 0 {
                 at = apply(at);
             }
-            slots.with(id, |slot| slot.keyspace(DatabaseId::ZERO).set_idle_seconds(from, 1000));
+            // Only a value that is moved keeps its frequency.
+            slots.with(id, |slot| slot.keyspace(DatabaseId::ZERO).set_frequency(from, 200));
             match source {
                 Source::Ready => {}
                 Source::Copied => drop(slots.with(id, |slot| slot.begin_copy())),
@@ -234,9 +235,9 @@ fn a_replica_moves_a_renamed_value_if_both_slots_stand_before_the_group_and_othe
                 ids.iter().all(|id| slots.with(*id, |slot| slot.digest()) == store.slot_digest(*id)),
                 "{source:?}"
             );
-            let idle_s =
-                slots.with(SlotId::from_key(to), |slot| slot.keyspace(DatabaseId::ZERO).idle_seconds(to, 1));
-            assert_eq!(idle_s.unwrap() >= 1000, source != Source::Ahead, "{source:?}, {count}");
+            let frequency =
+                slots.with(SlotId::from_key(to), |slot| slot.keyspace(DatabaseId::ZERO).frequency(to, 1));
+            assert_eq!(frequency.unwrap() > 100, source != Source::Ahead, "{source:?}, {count}");
         }
     }
 }
