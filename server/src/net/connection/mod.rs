@@ -51,11 +51,8 @@ mod observations;
 mod moving;
 
 use bulk_queue::BulkWrites;
-use unread::Unread;
+use unread::{READ_BYTES, Unread};
 
-/// How many bytes of buffer space each read gets while an incomplete request is buffered. The value is
-/// Redis's `PROTO_IOBUF_LEN`.
-const READ_BYTES: usize = 16 * 1024;
 /// The size of the worker's shared read buffer, in bytes. A connection reads into that buffer when it has no
 /// incomplete request.
 const SHARED_BYTES: usize = 64 * 1024;

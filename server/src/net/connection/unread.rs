@@ -1,6 +1,10 @@
 //! Input that a connection has read but not yet run. Between two turns, this input is at most the beginning
 //! of a request, and is nearly always empty.
 
+/// How many bytes of buffer space each read gets while an incomplete request is buffered. The value is
+/// Redis's `PROTO_IOBUF_LEN`.
+pub const READ_BYTES: usize = 16 * 1024;
+
 /// The input buffer. Consumed bytes stay at the front until it is worthwhile to move the rest.
 #[derive(Default)]
 pub struct Unread {
@@ -50,7 +54,7 @@ impl Unread {
         /// A longer request grows by doubling, so that the limits on input notice it before it takes memory.
         const BYTES_MAX: usize = 2 << 20;
         if (self.len() + 1..=BYTES_MAX.min(ANNOUNCED_PER_RECEIVED * self.len())).contains(&length) {
-            self.bytes.reserve(length - self.len() + super::READ_BYTES);
+            self.bytes.reserve(length - self.len() + READ_BYTES);
         }
     }
 
