@@ -21,8 +21,8 @@ impl Keyspace {
         self.random_usage(Among::All, rng, now_ms).map(KeyUsage::key)
     }
 
-    /// Calls `show` with up to `count` random keys that have not expired. Each is drawn independently, so a key
-    /// may be shown twice.
+    /// Calls `show` with up to `count` random keys that have not expired. Each is drawn independently, so a
+    /// key may be shown twice.
     pub fn sample(
         &self,
         among: Among,

@@ -225,8 +225,8 @@ impl Decoder for FrameCodec {
 
 impl FrameCodec {
     /// Appends the beginning of a frame to `out`. `write` appends the beginning of the body, and returns the
-    /// rest of the body, which the caller must send next. So a long body is not copied. After an error `out` is
-    /// as before.
+    /// rest of the body, which the caller must send next. So a long body is not copied. After an error `out`
+    /// is as before.
     ///
     /// # Errors
     /// Those of `write`, and when the body is too long.

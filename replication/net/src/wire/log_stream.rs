@@ -1,8 +1,9 @@
 //! FORMAT: messages of the log stream, as MessagePack arrays in the bus's frames.
 //!
 //! ```text
-//! replica → master   Follow, then Ack whenever a position moves, Heartbeat when nothing does, Leaves before it goes away
-//! master → replica   Refused, or: [CutTo] Chunk…, or: CopyBegins Image… CopyEnds Chunk…; Heartbeat when idle; Sync
+//! replica → master   Follow, then Ack whenever a position moves, Heartbeat when nothing does, Leaves before
+//! it goes away master → replica   Refused, or: [CutTo] Chunk…, or: CopyBegins Image… CopyEnds Chunk…;
+//! Heartbeat when idle; Sync
 //!
 //! member → member    AskLog, repeatedly: asks for records that are damaged in its own log
 //! member → member    LogBytes to each AskLog, or OtherHistory or Refused, which end the connection
@@ -206,8 +207,8 @@ impl<'a> Message<'a> {
         body::encode(self)
     }
 
-    /// Appends the beginning of the encoded message to `out`, and returns the rest. The rest is the log's bytes
-    /// in a [`Self::Chunk`], which need not be copied, and is empty for other messages.
+    /// Appends the beginning of the encoded message to `out`, and returns the rest. The rest is the log's
+    /// bytes in a [`Self::Chunk`], which need not be copied, and is empty for other messages.
     ///
     /// # Errors
     /// As [`Self::encode`].

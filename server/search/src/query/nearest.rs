@@ -59,8 +59,8 @@ impl Evaluator<'_> {
         let query = probe.vector.query_sketch();
         let mut bounds = Vec::with_capacity(documents.len());
         for (batch, documents) in documents.chunks(BATCH_DOCUMENTS).enumerate() {
-            // A sketch is two pointers away from its document. Each pointer is followed in a short loop of its
-            // own, because the processor then overlaps the cache misses.
+            // A sketch is two pointers away from its document. Each pointer is followed in a short loop of
+            // its own, because the processor then overlaps the cache misses.
             let values = Vec::from_iter(documents.iter().map(|document| &document.values[probe.field]));
             let all_sketches = Vec::from_iter(values.into_iter().map(|value| match value {
                 Value::Vectors(vectors, sketches) => (vectors.len(), &**sketches),

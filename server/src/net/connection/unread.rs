@@ -47,8 +47,8 @@ impl Unread {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Makes room for an incomplete request that will have at least `length` bytes, so that the request is not
-    /// copied while it arrives. The client must have sent a fair part of what it announces.
+    /// Makes room for an incomplete request that will have at least `length` bytes, so that the request is
+    /// not copied while it arrives. The client must have sent a fair part of what it announces.
     pub fn expect(&mut self, length: usize) {
         const ANNOUNCED_PER_RECEIVED: usize = 32;
         /// A longer request grows by doubling, so that the limits on input notice it before it takes memory.

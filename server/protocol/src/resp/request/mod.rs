@@ -162,8 +162,8 @@ impl RequestParser {
         }
     }
 
-    /// The length in bytes that the incomplete request is known to reach. It is 0 unless the parser is waiting
-    /// for the rest of an argument.
+    /// The length in bytes that the incomplete request is known to reach. It is 0 unless the parser is
+    /// waiting for the rest of an argument.
     pub fn announced_length(&self) -> usize {
         if let State::Bulk { length, .. } = self.state { self.at + length + 2 } else { 0 }
     }
