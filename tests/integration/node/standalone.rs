@@ -309,8 +309,9 @@ fn a_request_above_the_query_buffer_limit_ends_its_connection_and_debug_needs_pe
     // The node may close the connection while the test still sends.
     client.send_raw(&long).ok();
     assert!(client.read().is_err(), "the connection is open");
+    assert!(node.client().try_call(&["SET", "key", &"x".repeat(1 << 20)]).is_err(), "it is just too long");
     let mut client = node.client();
-    assert!(client.call(&["PING"]).is_pong());
+    assert!(client.call(&["SET", "key", &"x".repeat((1 << 20) - 100)]).is_ok());
     let refused = client.call(&["DEBUG", "SLEEP", "0"]).to_string();
     assert!(refused.contains("DEBUG command not allowed"), "{refused}");
 }

@@ -272,7 +272,14 @@ impl Connection {
     /// shared buffer, and must be run before this task waits for anything else.
     async fn event(&mut self) -> io::Result<Event> {
         let Self { worker, input, unread, session, .. } = self;
-        let most = if session.login.is_authenticated { usize::MAX } else { READ_BYTES };
+        let most = if !session.login.is_authenticated {
+            READ_BYTES
+        } else if unread.is_empty() {
+            usize::MAX
+        } else {
+            // The limit is checked between reads, so one read must not complete a request that exceeds it.
+            worker.node.config.snapshot().client_query_buffer_limit.saturating_sub(unread.len()) + 1
+        };
         poll_fn(|context| {
             let mut shared = worker.input.borrow_mut();
             let buffer = if unread.is_empty() {
