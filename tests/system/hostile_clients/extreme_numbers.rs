@@ -123,8 +123,9 @@ fn compare(servers: &[Server], grammar: &str, own: &[&str]) {
                         ask(&["EXEC"])
                     })
                     .collect();
-                // Redis 7.0 takes this count. The newest peers refuse it.
-                let is_newer = template.starts_with("LREM") && first.parse() == Ok(i64::MIN);
+                // Redis 7.0 takes this count and this timeout. The newest peers refuse them.
+                let is_newer = template.starts_with("LREM") && first.parse() == Ok(i64::MIN)
+                    || template == "WAIT 0 #" && first.parse() == Ok(i64::MAX);
                 let is_own = is_newer || own.iter().any(|start| template.starts_with(start));
                 let last = servers.iter().zip(&replies).next_back().filter(|(last, _)| last.is_redis());
                 let Some((_, redis)) = last.filter(|_| !is_own) else { continue };
