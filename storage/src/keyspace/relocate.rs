@@ -165,6 +165,23 @@ mod tests {
         }
     }
 
+    /// `maxmemory` and its margin rely on the count.
+    #[test]
+    fn no_value_takes_much_more_memory_than_is_counted_for_it() {
+        for kind in Type::all() {
+            for (count, length) in SHAPES {
+                let make = || {
+                    let mut keys = Keyspace::default();
+                    keys.put_value(b"key", sample(kind, count, length), Expiry::Clear);
+                    keys
+                };
+                let (keys, blocks) = record(make, |_| true);
+                let (counted, real) = (keys.memory_bytes(), blocks.unmoved.iter().sum::<usize>());
+                assert!(real <= counted * 3 / 2, "{kind:?} {count} × {length}: {real}, counted {counted}");
+            }
+        }
+    }
+
     #[test]
     fn a_table_of_many_keys_and_its_expiry_index_are_moved_in_short_steps() {
         let (_, unmoved) = move_all(|| {

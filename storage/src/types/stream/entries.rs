@@ -52,6 +52,11 @@ impl Entries {
         self.memory
     }
 
+    /// The memory that the tree of nodes has reserved beyond [`Self::memory_bytes`].
+    pub(super) fn spare_bytes(&self) -> usize {
+        super::tree_memory::spare_bytes(&self.nodes)
+    }
+
     /// Moves the nodes and their tree to newly allocated memory.
     pub(super) fn relocate(&mut self, relocation: &mut Relocation) -> Progress {
         relocation.in_turn(

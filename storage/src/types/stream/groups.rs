@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::id::StreamId;
+use super::tree_memory::spare_bytes;
 use crate::types::rank_tree::RankTree;
 use crate::types::relocation::{Progress, Relocation};
 
@@ -251,7 +252,8 @@ impl Group {
         // Each pending entry is stored in two of the group's trees and in its consumer's tree.
         let of_consumers = self.pending.len() * size_of::<StreamId>() * 4 / 3;
         let of_order = self.by_time.memory_bytes() + self.released.memory_bytes();
-        size_of::<Self>() + self.pending.memory_bytes() + of_order + of_consumers + self.consumers_memory
+        let of_names = self.consumers_memory + spare_bytes(&self.numbers);
+        size_of::<Self>() + self.pending.memory_bytes() + of_order + of_consumers + of_names
     }
 
     /// Moves the pending entries and the consumers to newly allocated memory.
@@ -289,6 +291,8 @@ impl Group {
         };
         self.consumers_memory += consumer.memory_bytes();
         let number = self.free.pop().unwrap_or_else(|| {
+            // Most groups have one consumer, and `push` would reserve room for four.
+            self.consumers.reserve_exact(usize::from(self.consumers.is_empty()));
             self.consumers.push(None);
             self.consumers.len() as u32 - 1
         });

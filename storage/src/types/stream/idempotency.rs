@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::id::StreamId;
+use super::tree_memory::spare_bytes;
 use crate::types::relocation::{Progress, Relocation};
 
 /// Memory of a name (idempotent ID) in addition to its bytes: its entries in three collections, which are
@@ -127,7 +128,7 @@ impl Idempotency {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        size_of::<Self>() + self.memory
+        size_of::<Self>() + self.memory + spare_bytes(&self.by_age) + spare_bytes(&self.producers)
     }
 
     /// Moves the records to newly allocated memory.

@@ -1,5 +1,6 @@
 //! A stream: entries ordered by ID, and consumer groups that read them.
 
+mod tree_memory;
 mod fill;
 mod entries;
 mod groups;
@@ -39,7 +40,8 @@ pub struct Counters {
 pub struct Stream {
     entries: Entries,
     counters: Counters,
-    groups: BTreeMap<Box<[u8]>, Group>,
+    /// Groups are boxed, because the tree reserves room for eleven of them, and most streams have one.
+    groups: BTreeMap<Box<[u8]>, Box<Group>>,
     groups_memory: usize,
     /// The idempotency records (XADD with IDMP); `None` until retention settings have been stored for the
     /// stream.
@@ -125,12 +127,12 @@ impl Stream {
 
     /// The consumer group with this name; `None` when it does not exist.
     pub fn group(&self, name: &[u8]) -> Option<&Group> {
-        self.groups.get(name)
+        self.groups.get(name).map(|group| &**group)
     }
 
     /// All groups, ordered by name.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &Group)> {
-        self.groups.iter().map(|(name, group)| (&**name, group))
+        self.groups.iter().map(|(name, group)| (&**name, &**group))
     }
 
     /// The stream's idempotency records (XADD with IDMP); `None` when the stream has no IDMP retention.
@@ -213,7 +215,9 @@ impl Stream {
     /// Memory of the stream in bytes, computed without iterating over the entries.
     pub fn memory_bytes(&self) -> usize {
         let of_idempotency = self.idempotency().map_or(0, Idempotency::memory_bytes);
-        size_of::<Self>() + self.entries.memory_bytes() + self.groups_memory + of_idempotency
+        let of_groups = self.groups_memory + tree_memory::spare_bytes(&self.groups);
+        let of_entries = self.entries.memory_bytes() + self.entries.spare_bytes();
+        size_of::<Self>() + of_entries + of_groups + of_idempotency
     }
 
     /// Moves the entries, the groups and the idempotency records to newly allocated memory.
@@ -222,7 +226,9 @@ impl Stream {
             &mut **self,
             &[
                 |it, stream| stream.entries.relocate(it),
-                |it, stream| it.values(&mut stream.groups, |it, group| group.relocate(it)),
+                |it, stream| {
+                    it.values(&mut stream.groups, |it, group| group.relocate(it).map(|()| it.boxed(group)))
+                },
                 |it, stream| it.entries(&mut stream.groups, |it, name, _| it.slice(name)),
                 |it, stream| stream.idempotency.as_mut().map_or(Ok(()), |records| records.relocate(it)),
             ],
@@ -301,7 +307,7 @@ impl Stream {
         // The log has room for only 63 bits of this number.
         let entries_read = entries_read.filter(|read| i64::try_from(*read).is_ok());
         if !self.groups.contains_key(name) {
-            let group = Group::default();
+            let group = Box::<Group>::default();
             self.groups_memory += name.len() + group.memory_bytes();
             self.groups.insert(name.into(), group);
         }
