@@ -571,8 +571,12 @@ impl Node {
     /// Whether the node searches for expired keys now.
     pub fn active_expiry(&self) -> bool {
         // After a handover, subscribers whose sessions have not arrived yet would miss the events.
+        // After an election, so would subscribers that have not connected again.
+        let arrivals = &self.service.arrivals;
         let is_held_back = self.pause.wait_if_held(true, platform::wall_clock_ms()).is_some()
-            || self.service.arrivals.are_awaited();
+            || arrivals.are_awaited()
+            || arrivals.are_reconnecting(platform::monotonic_ms())
+                && self.config.snapshot().notify_keyspace_events.has('x');
         self.debug.active_expiry.load(Ordering::Relaxed) && self.may_expire() && !is_held_back
     }
 

@@ -190,6 +190,8 @@ pub struct Arrivals {
     open_epoch: AtomicU64,
     /// When a session last arrived, in ms on the monotonic clock.
     pub latest_ms: AtomicU64,
+    /// Until this time, disconnected subscribers may still come back, in ms on the monotonic clock.
+    reconnecting_until_ms: AtomicU64,
     awaited: Mutex<Awaited>,
     changed: Arc<Notify>,
 }
@@ -212,6 +214,18 @@ impl Arrivals {
     /// Whether subscribers may still arrive, and count as having missed nothing.
     pub fn are_awaited(&self) -> bool {
         self.awaited.lock().epoch.is_some()
+    }
+
+    /// Records that this node has become master without its predecessor's subscribers.
+    pub fn expect_reconnections(&self, now_ms: u64) {
+        /// With their default settings, client libraries try to connect again at least this often.
+        const RECONNECT_MS: u64 = 2000;
+        self.reconnecting_until_ms.store(now_ms + RECONNECT_MS, Ordering::Release);
+    }
+
+    /// Whether subscribers that were disconnected may still be connecting again.
+    pub fn are_reconnecting(&self, now_ms: u64) -> bool {
+        now_ms < self.reconnecting_until_ms.load(Ordering::Acquire)
     }
 
     /// A future that completes at the next change of this state.

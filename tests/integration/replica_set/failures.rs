@@ -154,3 +154,17 @@ fn timed_a_member_that_is_cut_off_closes_its_port_and_its_clients_are_given_noth
         (reply != Some(Reply::Integer(1))).then(|| format!("{reply:?}"))
     });
 }
+
+#[test]
+fn timed_a_subscriber_that_returns_soon_after_an_election_hears_of_the_keys_that_were_due() {
+    let mut set = ReplicaSet::formed_with_witness(SUITE, "due", &["--notify-keyspace-events", "Ex"]);
+    dialogue(&mut set.service_client(0), &[("DEBUG SET-ACTIVE-EXPIRE 0", "OK"), ("SET due 1 PX 1", "OK")]);
+    set.kill9(0);
+    set.wait_until_promoted(1);
+    let mut subscriber = set.service_client(1);
+    dialogue(&mut subscriber, &[("SET first write", "OK")]);
+    // Without the delay, the new master would search for expired keys three times meanwhile.
+    std::thread::sleep(Duration::from_millis(300));
+    dialogue(&mut subscriber, &[("SUBSCRIBE __keyevent@0__:expired", "subscribe")]);
+    assert_eq!(subscriber.read().unwrap().array()[2].text(), "due");
+}

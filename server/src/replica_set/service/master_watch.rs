@@ -200,7 +200,11 @@ fn change_target(
         {
             platform::spawn_in(opening, open_after_arrivals(node.clone(), epoch));
         }
-        _ => arrivals.open(epoch),
+        (ServiceTarget::To(..), _) => arrivals.open(epoch),
+        (ServiceTarget::Waiting | ServiceTarget::Closed(_), _) => {
+            arrivals.expect_reconnections(platform::monotonic_ms());
+            arrivals.open(epoch);
+        }
     }
     if target == ServiceTarget::To(node.store.node_id(), epoch) {
         platform::spawn_in(opening, dotnet::announce_master(node.clone()));
@@ -267,6 +271,7 @@ async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
             announced,
             "this master begins to serve before all subscribers, scripts and replicas have arrived from the previous master"
         );
+        arrivals.expect_reconnections(platform::monotonic_ms());
         break;
     }
     arrivals.open(epoch);
