@@ -177,7 +177,11 @@ mod tests {
                 };
                 let (keys, blocks) = record(make, |_| true);
                 let (counted, real) = (keys.memory_bytes(), blocks.unmoved.iter().sum::<usize>());
-                assert!(real <= counted * 3 / 2, "{kind:?} {count} × {length}: {real}, counted {counted}");
+                // The smallest values have a few blocks whose headers are not counted.
+                assert!(
+                    real <= counted * 3 / 2 + 64,
+                    "{kind:?} {count} × {length}: {real}, counted {counted}"
+                );
             }
         }
     }
