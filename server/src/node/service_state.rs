@@ -218,7 +218,7 @@ impl Arrivals {
 
     /// Records that this node has become master without its predecessor's subscribers.
     pub fn expect_reconnections(&self, now_ms: u64) {
-        /// With their default settings, client libraries try to connect again at least this often.
+        /// A longer delay would help slower subscribers, but would make the events late for all others.
         const RECONNECT_MS: u64 = 2000;
         self.reconnecting_until_ms.store(now_ms + RECONNECT_MS, Ordering::Release);
     }
