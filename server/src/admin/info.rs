@@ -558,6 +558,8 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "rollbacks": stats.rollbacks.get(),
         "recent_rollbacks": stats.recent_rollbacks(platform::monotonic_ms()),
         "elements_undone": stats.undone_elements.get(),
+        "resumed_sessions": stats.resumed_sessions.get(),
+        "unresumed_sessions": stats.unresumed_sessions.get(),
         "expired_keys": stats.expired_keys.get(),
         "expired_keys_active": stats.actively_expired_keys.get(),
         // The same counter under Redis's name and under Valkey's.

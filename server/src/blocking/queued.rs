@@ -20,6 +20,9 @@ use super::wait::{Answer, BlockedClient};
 use crate::acl::Subject;
 use crate::client::clients::{ClientInfo, Unblock};
 use crate::client::delivery::{self, Unclaimed};
+use crate::client::forwarding::journal::PreparedNote;
+use crate::client::forwarding::messages::MovedWait;
+use crate::client::session::saved::wait_of;
 use crate::client::session::{Login, QueuePosition, ReplyMode, Session};
 use crate::node::Node;
 use crate::platform;
@@ -53,6 +56,8 @@ struct QueueEntry {
     /// Receives the popped elements, so that they can be put back if the reply is not delivered. `None` if
     /// this client's pop cannot be undone.
     popped: Option<Popped>,
+    /// The session note that is logged when the client is served, if its session survives elections.
+    note: Option<PreparedNote>,
 }
 
 /// The result of serving a blocked client.
@@ -77,6 +82,12 @@ impl QueueEntry {
 
     fn args(&self) -> SmallVec<&[u8], 8> {
         self.arguments.iter().map(|word| &**word).collect()
+    }
+
+    /// Whether the client's session belongs to an earlier epoch, and may have been resumed since.
+    fn is_fenced(&self) -> bool {
+        self.note.is_some()
+            && self.node.served_epoch().is_none_or(|epoch| self.client.service.is_fenced_in(epoch))
     }
 
     /// Whether an ACL change has revoked the permission to run the request.
@@ -113,7 +124,7 @@ impl QueuedClient for QueueEntry {
     fn serve(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> Serving {
         // While this node is the target of an import, no client may pop an element, because the element still
         // exists on the source server.
-        if self.has_lost_right(data.database()) || data.is_import_target() {
+        if self.has_lost_right(data.database()) || data.is_import_target() || self.is_fenced() {
             // Make the client run its request again, so that it gets the error for the refused request.
             self.blocked.recheck();
             return Serving::Gone;
@@ -155,6 +166,10 @@ impl QueuedClient for QueueEntry {
                 reply.truncate_to(0);
                 reply.error(&error);
             }
+        }
+        if let Some(note) = &self.note {
+            let ticket = self.popped.as_ref().and_then(|popped| popped.lock().as_ref()?.ticket().cloned());
+            data.note_session(&note.complete(&bytes, ticket));
         }
         *self.taken.lock() = Taken { bytes, nanoseconds: platform::monotonic_ns().saturating_sub(began_ns) };
         Serving::Taken
@@ -210,14 +225,13 @@ impl BlockedRequest {
     /// # Errors
     /// When the timeout cannot be read.
     #[inline(never)]
-    pub fn begin(
+    pub(crate) fn begin(
         node: &Arc<Node>,
         session: &mut Session,
-        command: &'static BlockingCommand,
-        args: Arguments<'_>,
-        keys: impl Iterator<Item = usize>,
+        (command, args, keys): (&'static BlockingCommand, Arguments<'_>, impl Iterator<Item = usize>),
         data: &mut LockedSlots<'_>,
         roles: Option<Receiver<()>>,
+        note: Option<PreparedNote>,
     ) -> CommandResult<Box<Self>> {
         let id = CommandId::lookup(args[0]).ok_or_else(|| CommandError::unknown_command(args))?;
         let mut queue_position = match session.retry.queue_position.take() {
@@ -267,6 +281,7 @@ impl BlockedRequest {
             began_ns: platform::monotonic_ns(),
             taken: Mutex::default(),
             popped: popped.clone(),
+            note,
         });
         keys.iter().for_each(|key| data.enqueue_client(key, queue_position.number, &entry));
         *client.wait.blocked.lock() = Some(blocked.clone());
@@ -331,6 +346,11 @@ impl BlockedRequest {
     /// longer put back when this request is dropped.
     pub fn claim(&self) -> Option<delivery::Taken> {
         self.popped.as_ref()?.lock().take()?.claim()
+    }
+
+    /// The client's wait, in the form in which another master can continue it.
+    pub fn saved_wait(&self) -> MovedWait {
+        wait_of(&self.queue_position)
     }
 
     /// The client's position in the queue, for running the request again.

@@ -179,6 +179,10 @@ impl Unblock for BlockedClient {
         self.recheck();
     }
 
+    fn is_waiting(&self) -> bool {
+        *self.state.lock() == WaitState::Waits
+    }
+
     fn time_out(&self) -> bool {
         let is_ended = self.end_with(self.timeout_reply.clone());
         if !is_ended {

@@ -317,6 +317,7 @@ fn call_any_handler(
         Handler::Pieces => pieces::restore(node, context).map(|()| Next::Reply),
         Handler::Fenced => fenced(node, context).map(|()| Next::Reply),
         Handler::Node(run) | Handler::NodeSlotBySlot(run) => {
+            session.may_have_changed = true;
             run(&mut NodeContext { call: context, node, session, in_transaction: within == Within::Group })
         }
         Handler::Blocking(command) => {

@@ -10,9 +10,11 @@ use std::task::{Context, Poll, Waker};
 use holdfast_ids::Epoch;
 use holdfast_protocol::command_table::RowNumber;
 use holdfast_storage::platform::locks::Mutex;
+use holdfast_storage::slots::session_notes::SessionId;
 
 use super::mailbox::Mailbox;
 use super::receipts::Receipts;
+use super::session_epoch::SessionEpoch;
 use super::traffic::ClientTraffic;
 use crate::platform::{self, SocketObserver};
 use crate::stats::counters::Counter;
@@ -34,6 +36,9 @@ pub trait Unblock: Send + Sync + std::fmt::Debug {
 
     /// Ends the wait without a reply, unless the client is being served. A withdrawn request has not run.
     fn withdraw(&self);
+
+    /// Whether the client is still waiting, so that nothing has been popped for it.
+    fn is_waiting(&self) -> bool;
 }
 
 /// A string about a client, such as its name, that other threads can read. Its methods never return a lock
@@ -215,6 +220,9 @@ pub struct TrackingFlags {
 pub struct ServiceFlags {
     /// Which master hosts the client's session.
     pub session_epoch: SessionEpoch,
+    /// On the master: the id in the session's notes, if the forwarder wants to resume the session after an
+    /// election.
+    pub session_id: OnceLock<SessionId>,
     /// Another member hosts the client's session, and this member forwards the client's bytes.
     pub is_forwarded: AtomicBool,
     /// The forwarding member has reported that the client closed its side of the connection.
@@ -231,6 +239,15 @@ pub struct ServiceFlags {
     /// The member that the client is connected to is about to close the connection. The client may complete
     /// its transaction; other requests wait.
     pub is_closing: AtomicBool,
+}
+
+impl ServiceFlags {
+    /// Whether this is a resumable session that was opened for another epoch than the one that this node
+    /// serves. Such a session must change nothing, because its notes are no longer read.
+    #[inline]
+    pub fn is_fenced_in(&self, served: Epoch) -> bool {
+        self.session_id.get().is_some() && self.session_epoch.epoch() != Some(served)
+    }
 }
 
 impl ClientInfo {
@@ -349,9 +366,7 @@ impl ClientInfo {
     /// Asks the master that hosts this client's session to return the session between two commands, but only
     /// if `is_over` returns true for that master's epoch.
     pub fn recall(&self, is_over: impl Fn(Epoch) -> bool) {
-        let recalled =
-            |state: u64| SessionEpoch::epoch_of(state).filter(|epoch| is_over(*epoch)).map(|_| state | 1);
-        if self.service.session_epoch.0.try_update(Ordering::SeqCst, Ordering::SeqCst, recalled).is_ok() {
+        if self.service.session_epoch.recall(is_over) {
             self.wake.send();
         }
     }
@@ -373,34 +388,6 @@ impl ClientInfo {
     pub fn kill(&self) {
         self.killed.store(true, Ordering::Release);
         self.wake.send();
-    }
-}
-
-/// Identifies which master of a replica set hosts a client's session. The value holds that master's epoch
-/// plus 1, and its lowest bit says whether the session has been recalled (asked back from that master). Both
-/// share one atomic, so that a late recall cannot affect the session after it has moved to the next master.
-#[derive(Debug, Default)]
-pub struct SessionEpoch(AtomicU64);
-
-impl SessionEpoch {
-    /// Attaches the session to the master of this epoch. `None` detaches the session.
-    pub fn set(&self, epoch: Option<Epoch>) {
-        self.0.store(epoch.map_or(0, |epoch| (epoch.0 + 1) << 1), Ordering::SeqCst);
-    }
-
-    /// The epoch of the master that hosts the session.
-    pub fn epoch(&self) -> Option<Epoch> {
-        Self::epoch_of(self.0.load(Ordering::SeqCst))
-    }
-
-    /// Whether the session has been recalled from its master.
-    #[inline]
-    pub fn is_recalled(&self) -> bool {
-        self.0.load(Ordering::Acquire) & 1 == 1
-    }
-
-    fn epoch_of(state: u64) -> Option<Epoch> {
-        (state >> 1).checked_sub(1).map(Epoch)
     }
 }
 

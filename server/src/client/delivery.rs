@@ -2,7 +2,7 @@
 //! they return to their list. Connections record the outcomes here, and `crate::delivery` applies them to the
 //! data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
@@ -35,6 +35,10 @@ const AFTER_FAILURE_MS: u64 = 5000;
 /// A pop also deletes in-flight elements whose receipt is confirmed. It does so in at most this many of the
 /// slots that its request has locked.
 const SETTLED_SLOTS_MAX: usize = 32;
+/// A forwarder remembers a confirmed ticket for this many ms, unless there are more than [`REMEMBERED_MAX`].
+/// The time is longer than a silent master remains unnoticed.
+const REMEMBERED_MS: u64 = 30_000;
+const REMEMBERED_MAX: usize = 16_384;
 
 fn is_at_least_once(key: &[u8], config: &Config) -> bool {
     config.at_least_once_keys.iter().any(|pattern| glob::matches(pattern.as_bytes(), key))
@@ -134,6 +138,11 @@ impl Unclaimed {
         Self(deliveries.clone(), Some(taken))
     }
 
+    /// The ticket, if the elements are in flight.
+    pub fn ticket(&self) -> Option<&Ticket> {
+        if let Some(Taken::InFlight(ticket)) = &self.1 { Some(ticket) } else { None }
+    }
+
     /// Transfers ownership of the elements to the client's connection, so that dropping this value no longer
     /// returns them to their list.
     pub fn claim(mut self) -> Option<Taken> {
@@ -183,6 +192,8 @@ pub struct Pending {
     pub resets: Resets,
     /// The clients that may have unconfirmed tickets, and are therefore checked periodically.
     watched: Vec<Arc<ClientInfo>>,
+    /// The newest tickets that forwarded clients have confirmed, each with the time (monotonic clock, ms).
+    remembered: VecDeque<(u64, Ticket)>,
 }
 
 /// The node's state for tracking whether clients have received the elements that they popped.
@@ -218,7 +229,8 @@ impl Deliveries {
         config: &Config,
         blocked_ns: Option<u64>,
     ) -> Option<Taken> {
-        let pop = data.take_pop()?;
+        let mut pop = data.take_pop()?;
+        pop.noted_for = client.service.session_id.get().copied();
         if !pop.is_of_list()
             || !is_at_least_once(pop.key(), config)
             || sabotage::is_on(Switch::PopsNotKeptInFlight)
@@ -279,18 +291,46 @@ impl Deliveries {
     /// Removes and returns the tickets of `client` that are now confirmed. A new request from the client
     /// shows that it has received the earlier replies.
     #[inline]
-    pub fn take_confirmed(client: &ClientInfo) -> Vec<Ticket> {
+    pub fn take_confirmed(&self, client: &ClientInfo) -> Vec<Ticket> {
         match client.socket.get() {
-            Some(socket) if client.receipts.has_tickets() => client.receipts.take_acknowledged(socket),
+            Some(socket) if client.receipts.has_tickets() => {
+                self.remember(client, client.receipts.take_acknowledged(socket))
+            }
             _ => Vec::new(),
         }
+    }
+
+    /// Keeps a copy of the confirmed `tickets` for [`Self::repeat_confirmations`], and returns them.
+    fn remember(&self, client: &ClientInfo, tickets: Vec<Ticket>) -> Vec<Ticket> {
+        if !tickets.is_empty() && client.service.is_forwarded.load(Relaxed) {
+            let now_ms = platform::monotonic_ms();
+            let remembered = &mut self.pending.lock().remembered;
+            remembered.extend(tickets.iter().map(|ticket| (now_ms, ticket.clone())));
+            let old = remembered.partition_point(|(at_ms, _)| at_ms + REMEMBERED_MS < now_ms);
+            remembered.drain(..old.max(remembered.len().saturating_sub(REMEMBERED_MAX)));
+        }
+        tickets
+    }
+
+    /// Reports the newest confirmations again. Call this when there is a new master: its predecessor may have
+    /// failed before it logged them, and the jobs would then run a second time.
+    pub fn repeat_confirmations(&self) {
+        let remembered = self.pending.lock().remembered.clone();
+        self.post(Fate::Received, remembered.into_iter().map(|(_, ticket)| ticket));
+    }
+
+    /// Forgets the tickets of a session that was interrupted before their replies were sent. The next master
+    /// finds these tickets in the session's notes. If the session is not resumed, nobody renews them, and
+    /// their elements return to their lists.
+    pub fn leave_to_next_master(client: &ClientInfo) {
+        client.receipts.take(usize::MAX);
     }
 
     /// Call this when input of `client` has been read.
     #[inline]
     pub fn on_request(&self, client: &ClientInfo) {
         if client.receipts.has_tickets() {
-            self.post(Fate::Received, Self::take_confirmed(client));
+            self.post(Fate::Received, self.take_confirmed(client));
         }
     }
 
@@ -333,7 +373,10 @@ impl Deliveries {
         let watched = self.pending.lock().watched.clone();
         for client in &watched {
             if let Some(socket) = client.socket.get() {
-                self.post(Fate::Received, client.receipts.take_timed_out(socket, confirm_ms));
+                self.post(
+                    Fate::Received,
+                    self.remember(client, client.receipts.take_timed_out(socket, confirm_ms)),
+                );
             }
             if renews {
                 self.post(Fate::Held, client.receipts.tickets());

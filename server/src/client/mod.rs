@@ -9,6 +9,8 @@ pub(crate) mod long_search;
 pub(crate) mod receipts;
 /// Counts one client's commands and bytes.
 pub(crate) mod traffic;
+/// Which master hosts a client's session.
+pub(crate) mod session_epoch;
 /// The connected clients.
 pub(crate) mod clients;
 /// Limits how often a job is redelivered because its clients reset their connections.

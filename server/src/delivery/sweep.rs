@@ -4,7 +4,8 @@
 //! | the ticket | its elements return |
 //! |---|---|
 //! | was renewed within `cluster-node-timeout`, and its holder runs | not yet |
-//! | names a holder or an issuer that does not run any more | at once |
+//! | names a holder that does not run any more | at once |
+//! | names an issuer that does not run any more, and sessions do not survive elections | at once |
 //! | otherwise | after `cluster-node-timeout` |
 //!
 //! A wrong guess delivers an element twice, and never loses one. Time is counted in sweeps, so that a stall
@@ -90,6 +91,7 @@ impl Sweeper {
             |slot: &_| view.as_ref().is_none_or(|view| matches!(view.routes.owner(*slot), Owner::Me(_)));
         let seen_before = std::mem::take(&mut self.seen);
         let timeout_s = timeout_s(node);
+        let may_be_resumed = node.resumes_sessions();
         self.swept_version = Some(self.version);
         for slot in slots_in_flight(&node.store).filter(is_own) {
             let mut returning = node.store.slots().with(slot, |slot| in_flight::tickets(slot));
@@ -102,7 +104,7 @@ impl Sweeper {
                     return false;
                 }
                 let since = *self.seen.entry(id).or_insert(*seen_before.get(&id).unwrap_or(&self.seconds));
-                !self.running.contains(&ticket.issuer) || self.seconds - since > timeout_s
+                !may_be_resumed && !self.running.contains(&ticket.issuer) || self.seconds - since > timeout_s
             });
             if !returning.is_empty() {
                 let elements = returning.len();

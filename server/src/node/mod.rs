@@ -436,6 +436,17 @@ impl Node {
         self.cluster.as_ref().filter(|_| !self.is_sharded)
     }
 
+    /// Whether forwarded sessions survive an election. That needs a replica set whose upgrade is finished.
+    pub fn resumes_sessions(&self) -> bool {
+        self.replica_set().is_some()
+            && self.store.slots().format_level() >= holdfast_ids::FormatLevel::RESUMED_SESSIONS
+    }
+
+    /// In a replica set: the epoch in which this node serves as the master, if it does.
+    pub fn served_epoch(&self) -> Option<holdfast_ids::Epoch> {
+        crate::cluster::route::served_epoch(&self.replica_set()?.view().routes)
+    }
+
     /// The cluster, if this client may see it. Clients of `service-port` see no cluster.
     pub fn cluster_of(&self, session: &Session) -> Option<&holdfast_replication::Handle> {
         self.cluster.as_ref().filter(|_| !session.info.via_service_port)

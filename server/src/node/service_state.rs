@@ -11,6 +11,7 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, watch};
 
 use crate::client::forwarding::messages::Handover;
+use crate::client::forwarding::recovery::NoteIndex;
 
 /// The target of `service-port`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,6 +93,8 @@ pub struct ServiceState {
     /// The number of the newest long script that a master has announced. Each announcement counts as a
     /// change.
     pub long_script: watch::Sender<u64>,
+    /// The session notes of earlier masters, from which this master resumes sessions.
+    pub note_index: tokio::sync::Mutex<Option<NoteIndex>>,
 }
 
 impl ServiceState {
@@ -123,6 +126,7 @@ impl Default for ServiceState {
             master_path: Mutex::default(),
             worker_beats: WorkerBeats::default(),
             long_script: watch::Sender::new(0),
+            note_index: tokio::sync::Mutex::default(),
         }
     }
 }

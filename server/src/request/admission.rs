@@ -12,9 +12,12 @@ use smallvec::SmallVec;
 
 use super::needs::check_queued;
 use super::outcome::Stop;
+use super::resumable::{has_unlogged_effect, refuse_to_repeat};
 use super::scratch::RunScratch;
 use crate::call::Call;
 use crate::call::dispatch::{Handler, is_unflagged_write};
+use crate::client::forwarding::replay::Attempts;
+use crate::client::forwarding::resumption::Unresumed;
 use crate::client::session::{Login, Session};
 use crate::cluster::route::{self, Request};
 use crate::node::Node;
@@ -50,6 +53,9 @@ pub(super) fn admit(
         .is_some_and(|routes| waits_for_handover(node, routes.refresh(), session, call));
     if let (true, Some(routes)) = (session.info.via_service_port, &scratch.routes) {
         check_serves(node, routes.known(), session)?;
+        if let Some(replay) = &session.replay {
+            check_repeatable(node, session, call, replay.attempts())?;
+        }
         if session.info.service.is_closing.load(Ordering::Acquire) && !session.info.is_in_transaction() {
             return Err(Stop::Wait(Box::pin(std::future::pending())));
         }
@@ -116,6 +122,8 @@ pub(super) fn admit(
 fn check_serves(node: &Node, routes: &Routes, session: &Session) -> Result<(), Stop> {
     let arrivals = &node.service.arrivals;
     match route::served_epoch(routes).filter(|_| !session.login.is_in_doubt) {
+        // The forwarder may have resumed this session in the newer epoch, with the same input.
+        Some(epoch) if session.info.service.is_fenced_in(epoch) => Err(Stop::TryAgain),
         Some(epoch) if arrivals.is_open(epoch) => Ok(()),
         Some(epoch) => {
             let changed = arrivals.changed();
@@ -124,6 +132,24 @@ fn check_serves(node: &Node, routes: &Routes, session: &Session) -> Result<(), S
         None if sabotage::is_on(Switch::ServiceReadsOnReplica) && node.is_replica() => Ok(()),
         None => Err(Stop::TryAgain),
     }
+}
+
+/// Decides whether a resumed session may run a request, given what earlier masters have done with it.
+#[cold]
+fn check_repeatable(node: &Node, session: &Session, call: &Call<'_>, attempts: Attempts) -> Result<(), Stop> {
+    let is_queued = session.transaction.is_some() && !call.spec.has(Flag::NotQueued);
+    let why = match attempts {
+        Attempts::Queued if is_queued || matches!(call.id, CommandId::Multi | CommandId::Watch) => {
+            return Ok(());
+        }
+        Attempts::Queued => Unresumed::Refused,
+        Attempts::TooMany => Unresumed::TriedTwice,
+        Attempts::Some if !is_queued && runs_any(session, call, has_unlogged_effect) => {
+            Unresumed::UnloggedRequest
+        }
+        Attempts::Some | Attempts::None => return Ok(()),
+    };
+    Err(refuse_to_repeat(node, session, why))
 }
 
 #[inline(never)]

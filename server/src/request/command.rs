@@ -9,12 +9,14 @@ use holdfast_protocol::command_table::{CommandId, Flag};
 use super::needs::Needs;
 use super::outcome::{Outcome, Stop};
 use super::reply_gate::Output;
+use super::resumable;
 use super::scratch::{RunScratch, Turn};
 use super::under_locks::{Request, run_under_locks};
 use crate::admin::context::Next;
 use crate::admin::migrate;
 use crate::call::dispatch::Handler;
 use crate::call::{Call, Within};
+use crate::client::forwarding::resumption::Unresumed;
 use crate::client::session::Session;
 use crate::follow::{import, standby};
 use crate::node::Node;
@@ -57,6 +59,12 @@ pub(super) fn run_blocking(
     // When a blocked request runs again, it keeps the arguments that were resolved on its first run (XREAD …
     // $).
     let settled = session.retry.queue_position.as_ref().and_then(|position| position.arguments.clone());
+    // They may have come from a forwarder, and only the request itself has passed the permission check.
+    let settled = settled.filter(|settled| {
+        settled.len() == call.args.len()
+            && settled.iter().zip(call.args).all(|(new, old)| **new == **old || *old == b"$")
+            && call.key_indexes().all(|index| *settled[index] == *call.args[index])
+    });
     let settled: Option<Vec<&[u8]>> = settled.as_ref().map(|args| args.iter().map(|word| &**word).collect());
     let call = Call { args: settled.as_deref().unwrap_or(call.args), ..call };
     // Created before the route is checked, so that a blocked client is notified of every change of roles
@@ -100,6 +108,11 @@ pub(super) fn run_call<'c>(
                 import::command(node, session, context).map(|()| Next::Reply)
             }
             (Handler::Migrate | Handler::Import, ..) => Err(CommandError::NotInTransaction),
+            // Such a write runs in steps, which have no session notes.
+            (_, Within::Request, Some(_)) if call.may_write() && resumable::may_have_run(session) => {
+                resumable::count_unresumed(node, &session.info, Unresumed::UnloggedRequest);
+                Ok(Next::Close)
+            }
             (_, Within::Request, Some(sets)) => sets.run(node, session, call.id, context),
             _ => Err(CommandError::Partitioned),
         }

@@ -34,10 +34,12 @@ pub(crate) mod expired;
 pub(crate) mod eviction;
 /// Whether a request may run, and what it needs.
 mod needs;
-/// The checks that run before any lock is taken.
-mod admission;
 /// Sends replies in order, and holds each back until the log has reached its LSN.
 pub mod reply_gate;
+/// Keeps track of a session that survives elections.
+pub(crate) mod resumable;
+/// The checks that run before any lock is taken.
+mod admission;
 /// The steps from locking the slots to passing the reply to the reply gate.
 mod under_locks;
 /// Tests that no command's cost grows faster than its row declares.
@@ -97,6 +99,10 @@ pub fn run_request(
     let mut outcome = match result {
         Ok(outcome) => outcome,
         Err(Stop::Refused(CommandError::ReadOnly)) if session.info.via_service_port => {
+            output.truncate(start);
+            return Outcome::Close;
+        }
+        Err(Stop::Close) => {
             output.truncate(start);
             return Outcome::Close;
         }

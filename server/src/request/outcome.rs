@@ -81,6 +81,8 @@ pub(super) enum Stop {
     GiveWay,
     /// Like `TryAgain`, but the request is retried when this future completes.
     Wait(Delay),
+    /// The request may have run on an earlier master, so the connection is closed without a reply.
+    Close,
 }
 
 impl From<CommandError> for Stop {

@@ -31,6 +31,7 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
     let awaited_index = session.retry.awaited_index.take();
     match stop {
         Stop::Refused(error) => Err(error),
+        Stop::Close => unreachable!("a request that closes its connection is not retried"),
         Stop::Wait(released) => {
             forget(node, session);
             Ok(released)

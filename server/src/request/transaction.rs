@@ -42,6 +42,7 @@ pub(super) fn run(
     scratch: &mut RunScratch,
 ) -> Result<Outcome, Stop> {
     scratch.turn.is_called = true;
+    session.may_have_changed = true;
     match call.id {
         CommandId::Exec => return exec(node, session, call, output, scratch),
         CommandId::Watch => return watch(node, session, call, output, scratch),

@@ -80,9 +80,16 @@ pub fn run(
         (vm::with(node, |vm| Ok(vm.name_of(&node.lua.scripts, name)))?, name)
     };
     let (flags, _) = ScriptFlags::from_script(text)?;
-    run_limited(node, session, context, flags, read_only, None, |calls| {
+    let must_store = !by_sha && stored::must_store_evaluated(node, session, context.data, sha)?;
+    let result = run_limited(node, session, context, flags, read_only, None, |calls| {
         vm::with(node, |vm| vm.run(&sha, text, operands, calls))
-    })
+    });
+    // The script is stored only now, because a script that follows a write could not be killed.
+    let is_rolled_back = matches!(result, Err(CommandError::RunAgain(_) | CommandError::Aborted(_)));
+    if must_store && !is_rolled_back && node.lua.scripts.get(&sha).is_some() {
+        stored::store_evaluated(context.data, sha, text);
+    }
+    result
 }
 
 /// Compiles a script, and returns its SHA1.

@@ -1,6 +1,9 @@
 //! Keeps the scripts of SCRIPT LOAD in the log, so that they survive a restart and a failover. Many libraries
 //! load their scripts once, and never handle NOSCRIPT.
 //!
+//! The scripts that clients of `service-port` send with EVAL are stored, too, but only a limited number of
+//! them. Such a client keeps its connection through an election, and so expects that EVALSHA still works.
+//!
 //! A node that accepts no writes, such as a replica or a standby, changes only its own cache.
 
 use std::collections::BTreeMap;
@@ -13,7 +16,7 @@ use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::mutation::{DeleteReason, Mutation, SmallList};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::{Hash, StringRef, ValueRef};
-use holdfast_storage::{SCRIPTS, SCRIPTS_FLUSHED};
+use holdfast_storage::{SCRIPTS, SCRIPTS_EVALUATED, SCRIPTS_FLUSHED};
 
 use crate::client::session::Session;
 use crate::node::Node;
@@ -22,9 +25,16 @@ use crate::platform;
 /// At most this many scripts are stored, with this many bytes of memory. Further ones are only cached.
 const COUNT_MAX: usize = 4096;
 const BYTES_MAX: usize = 32 << 20;
+/// The same limits for the scripts of EVAL. A new script replaces others. The count is that of Redis's cache.
+const EVALUATED_COUNT_MAX: usize = 500;
+const EVALUATED_BYTES_MAX: usize = 8 << 20;
 
 fn scripts(notes: &Keyspace) -> Option<&Hash> {
-    match notes.peek(SCRIPTS, 0)? {
+    hash_of(notes, SCRIPTS)
+}
+
+fn hash_of<'k>(notes: &'k Keyspace, key: &[u8]) -> Option<&'k Hash> {
+    match notes.peek(key, 0)? {
         ValueRef::Hash(hash) => Some(hash),
         _ => None,
     }
@@ -121,9 +131,87 @@ pub fn load(
     Ok(())
 }
 
+/// Called before EVAL runs the script `sha`. Returns whether [`store_evaluated`] must be called afterwards.
+///
+/// # Errors
+/// As [`load`].
+pub fn must_store_evaluated(
+    node: &Node,
+    session: &mut Session,
+    data: &mut LockedSlots<'_>,
+    sha: Sha,
+) -> CommandResult<bool> {
+    if !session.info.via_service_port {
+        return Ok(false);
+    }
+    // The session remembers the scripts that it has found stored, so that EVAL rarely has to lock slot 0.
+    let (generation, stored) = &mut session.stored_scripts;
+    if std::mem::replace(generation, node.lua.scripts.generation()) != *generation
+        || stored.len() > EVALUATED_COUNT_MAX
+    {
+        stored.clear();
+    }
+    if stored.contains(&sha) || !node.resumes_sessions() || !hold(node, session, data)? {
+        return Ok(false);
+    }
+    let (name, notes) = (sha.to_string(), data.slot(SlotId::default()).keyspace(DatabaseId::SYSTEM));
+    let has_it = |key| hash_of(notes, key).is_some_and(|stored| stored.contains(name.as_bytes()));
+    let is_stored = has_it(SCRIPTS) || has_it(SCRIPTS_EVALUATED);
+    session.stored_scripts.1.extend(is_stored.then_some(sha));
+    Ok(!is_stored)
+}
+
+/// Stores a script that EVAL has run. If the log refuses the change, the script is only cached.
+pub fn store_evaluated(data: &mut LockedSlots<'_>, sha: Sha, text: &[u8]) {
+    if text.len() > EVALUATED_BYTES_MAX {
+        return;
+    }
+    let mut fields = SmallList::default();
+    if let Some(stored) =
+        hash_of(data.slot(SlotId::default()).keyspace(DatabaseId::SYSTEM), SCRIPTS_EVALUATED)
+    {
+        let (mut count, mut bytes) = (stored.len(), stored.memory_bytes() + text.len());
+        // Random scripts make room, because the order of their use is not stored.
+        let first = platform::rng().usize(..count.max(1));
+        for (name, old) in stored.iter().skip(first).chain(stored.iter().take(first)) {
+            if count < EVALUATED_COUNT_MAX && bytes <= EVALUATED_BYTES_MAX {
+                break;
+            }
+            fields.push(name.to_vec().into());
+            (count, bytes) = (count - 1, bytes.saturating_sub(old.len()));
+        }
+    }
+    let name = sha.to_string();
+    let removal =
+        (!fields.is_empty()).then_some(Mutation::HashDelete { key: SCRIPTS_EVALUATED.into(), fields });
+    let pairs = SmallList::one((name.as_bytes().into(), text.into()));
+    let mut changes = removal.into_iter().chain([Mutation::HashSet { key: SCRIPTS_EVALUATED.into(), pairs }]);
+    let _refused = data.in_database(DatabaseId::SYSTEM, |data| {
+        changes.try_for_each(|change| data.mutate_in(SlotId::default(), &change).map(drop))
+    });
+}
+
+/// Adds the stored scripts of EVAL to the cache. The caller must not hold a slot.
+pub fn load_evaluated(node: &Node) {
+    refresh(node);
+    node.store.slots().with(SlotId::default(), |slot| {
+        let stored = hash_of(slot.keyspace(DatabaseId::SYSTEM), SCRIPTS_EVALUATED);
+        for (name, text) in stored.into_iter().flat_map(Hash::iter) {
+            Sha::parse(name).into_iter().for_each(|sha| node.lua.scripts.keep_evaluated(sha, text));
+        }
+    });
+}
+
 fn delete_all(node: &Node, data: &mut LockedSlots<'_>) -> CommandResult {
     let number = platform::rng().i64(1..);
     change(node, data, &Mutation::Delete { key: SCRIPTS.into(), reason: DeleteReason::Command })?;
+    if data.slot(SlotId::default()).keyspace(DatabaseId::SYSTEM).contains(SCRIPTS_EVALUATED, 0) {
+        change(
+            node,
+            data,
+            &Mutation::Delete { key: SCRIPTS_EVALUATED.into(), reason: DeleteReason::Command },
+        )?;
+    }
     change(node, data, &Mutation::SetInteger { key: SCRIPTS_FLUSHED.into(), value: number })?;
     node.lua.scripts.follow_flush(number);
     Ok(())

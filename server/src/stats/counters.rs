@@ -266,6 +266,10 @@ pub struct Stats {
     pub actively_expired_keys: Counter,
     /// Popped elements that were put back because their reply was never sent.
     pub undone_elements: Counter,
+    /// Sessions that this node has resumed after an election.
+    pub resumed_sessions: Counter,
+    /// Interrupted sessions that this node has closed, because they could not be resumed safely.
+    pub unresumed_sessions: Counter,
     /// Scripts and transactions that a limit or SCRIPT KILL has rolled back.
     pub rollbacks: Counter,
     /// `rollbacks_in_series` is the count for [`Self::recent_rollbacks`]. `last_rollback_ms` is the time of
@@ -397,6 +401,8 @@ impl Stats {
             &self.expired_keys,
             &self.actively_expired_keys,
             &self.undone_elements,
+            &self.resumed_sessions,
+            &self.unresumed_sessions,
             &self.rollbacks,
             &self.rollbacks_in_series,
             &self.redelivered_elements,

@@ -33,6 +33,9 @@ impl FormatLevel {
     pub const DRAINED_SHARDS: Self = Self(2);
     /// Version 1.1: the mutation and the encoded values of extension types.
     pub const EXTENSION_TYPES: Self = Self(2);
+    /// Version 1.1: the session notes in the log, and the messages with which a forwarded session is resumed
+    /// after an election.
+    pub const RESUMED_SESSIONS: Self = Self(2);
     const NEWEST: Self = Self::DOCUMENTS;
     /// The level of the later version that tests simulate.
     pub const PLAYED: Self = Self(Self::NEWEST.0 + 1);

@@ -135,6 +135,10 @@ pub enum Switch {
     WatchForgottenInMove,
     /// After a handover the new master runs commands before the subscribers and scripts have arrived.
     ArrivalsNotAwaited,
+    /// A forwarded write has no session note, so it runs again when its session is resumed.
+    SessionNotesLeftOut,
+    /// A session note lacks the replies to earlier reads. These reads run again when the session is resumed.
+    NotedReadsRunAgain,
     /// A link that forwards clients is kept open although nothing is received on it.
     SilentLinkKept,
     /// The registry does not record that a member is a witness, so it can be made a replica.

@@ -54,6 +54,11 @@ impl Ticket {
         SlotId::from_key(&self.key)
     }
 
+    /// Whether all of the ticket's elements are still in flight. `slot` must be the slot of the list.
+    pub fn is_in_flight(&self, slot: &Slot) -> bool {
+        hash_of_list(slot, &self.key).is_some_and(|hash| self.fields().all(|field| hash.contains(&field)))
+    }
+
     /// The hash fields under which the ticket's elements are stored, in the order in which they were popped.
     pub(super) fn fields(&self) -> impl DoubleEndedIterator<Item = [u8; FIELD_BYTES]> + '_ {
         (self.number..self.number.saturating_add(self.count)).map(|number| {

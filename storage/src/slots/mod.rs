@@ -11,6 +11,8 @@ mod observer;
 mod lookups;
 /// Counts of keys: of one slot, and in total.
 mod counts;
+/// FORMAT: the notes that say which requests of a forwarded client have run.
+pub mod session_notes;
 /// Pops that can be undone.
 mod pops;
 /// Clients that watch the keys of one slot or are blocked on them.

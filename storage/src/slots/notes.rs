@@ -13,6 +13,7 @@
 //! :filling  text                only in slot 0: the node is the target of an import from this source; no slot migrates
 //!           TAB sentence        the same, for a standby or its source: why the node takes no writes
 //! :scripts  a hash              only in slot 0: the texts of SCRIPT LOAD, by their SHA1 in hexadecimal digits
+//! :scripts-evaluated  a hash    only in slot 0: likewise, the texts that clients of a replica set have sent with EVAL
 //! :scripts-flushed  integer     only in slot 0: a random number, new with each SCRIPT FLUSH
 //! ```
 //!
@@ -44,6 +45,8 @@ pub const STANDBY_MARK: char = '\t';
 
 /// Key of the hash with the scripts of SCRIPT LOAD (`server/src/scripting/stored.rs`).
 pub const SCRIPTS: &[u8] = b":scripts";
+/// Key of the hash with the scripts that clients of `service-port` have sent with EVAL.
+pub const SCRIPTS_EVALUATED: &[u8] = b":scripts-evaluated";
 /// Key of the number that changes with each SCRIPT FLUSH.
 pub const SCRIPTS_FLUSHED: &[u8] = b":scripts-flushed";
 

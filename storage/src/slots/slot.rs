@@ -614,7 +614,7 @@ impl Slot {
             decode_body(&body, |mutation| {
                 if let Mutation::Database { database: next } = mutation {
                     database = next;
-                } else if failed.is_none() {
+                } else if failed.is_none() && !super::session_notes::is_session_note(database, &mutation) {
                     failed = apply(self, database, &mutation).err();
                     observer
                         .filter(|_| mutation.is_seen_by_clients(database))

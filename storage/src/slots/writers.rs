@@ -22,6 +22,7 @@ use std::sync::Arc;
 use holdfast_ids::{DatabaseId, Lsn};
 
 use super::moved_values::Mark;
+use super::session_notes::is_session_note;
 use crate::log::{RecordHeader, RecordKind, RecordView};
 use crate::mutation::{DecodeError, DeleteReason, Joiner, Mutation, decode_body};
 
@@ -110,7 +111,7 @@ impl fmt::Display for Writer {
     }
 }
 
-/// The mutation that logs a writer's note with this key.
+/// The mutation that logs a writer's note or a session note with this key.
 pub(crate) fn note(key: &[u8]) -> Mutation<'_> {
     Mutation::Delete { key: key.into(), reason: DeleteReason::Command }
 }
@@ -118,11 +119,13 @@ pub(crate) fn note(key: &[u8]) -> Mutation<'_> {
 /// The contents of a record.
 #[derive(Default, Debug)]
 pub struct Changes<'r> {
-    /// The record's mutations, each with its database. Writers' notes and the marks of moved values are left
-    /// out.
+    /// The record's mutations, each with its database. Writers' notes, session notes and the marks of moved
+    /// values are left out.
     pub mutations: Vec<(DatabaseId, Mutation<'r>)>,
     /// The client that wrote the record, if that is known.
     pub writer: Option<Arc<Writer>>,
+    /// The mutations that are [session notes](super::session_notes).
+    pub session_notes: Vec<Mutation<'r>>,
 }
 
 /// Reads the records of one log in order, and keeps track of which client wrote each record.
@@ -170,15 +173,17 @@ impl ChangeReader {
         self.end = Some(record.end());
         let known = &mut self.writers[usize::from(WriterNumber::of(&record.header).0)];
         let (mut mutations, mut database) = (Vec::new(), DatabaseId::ZERO);
+        let mut session_notes = Vec::new();
         decode_body(body, |mutation| match mutation {
             Mutation::Database { database: next } => database = next,
+            _ if is_session_note(database, &mutation) => session_notes.push(mutation),
             _ if Mark::of(database, &mutation).is_some() => {}
             _ => match (database == DatabaseId::SYSTEM).then(|| Writer::from_note(&mutation)).flatten() {
                 Some(writer) => *known = Some(Arc::new(writer)),
                 None => mutations.push((database, mutation)),
             },
         })?;
-        Ok(Changes { mutations, writer: known.clone() })
+        Ok(Changes { mutations, writer: known.clone(), session_notes })
     }
 }
 

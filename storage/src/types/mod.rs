@@ -17,7 +17,7 @@ pub mod relocation;
 /// A vector in chunks: growth never moves more than one chunk of elements.
 mod chunked_vec;
 /// Strings stored back to back in one run of bytes.
-mod packed;
+pub(crate) mod packed;
 /// The elements of one segment of a table.
 mod segment_table;
 /// Hashes of keys, and the order in which scans visit keys.

@@ -13,6 +13,7 @@ mod handovers;
 mod continuity;
 mod pops;
 mod failures;
+mod resumed_sessions;
 mod sick_members;
 mod clocks;
 mod readiness;

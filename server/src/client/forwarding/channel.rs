@@ -17,10 +17,15 @@ use holdfast_net::wire::frame::FrameKind;
 use tokio::sync::Notify;
 
 use super::messages::{CREDIT_BYTES, HEADER_BYTES, Kind, Message, WINDOW_BYTES};
+use super::resume_point::ResumePoint;
 use crate::client::clients::ClientInfo;
 
 /// Once a frame has this many bytes, no further message is added to it.
 const FRAME_BYTES: usize = 256 << 10;
+/// The sessions of one link may together keep this much input for a resumption. Above that, a session that
+/// keeps more than [`KEPT_BYTES_OF_EACH`] discards its input.
+const KEPT_BYTES_MAX: usize = 64 << 20;
+const KEPT_BYTES_OF_EACH: usize = 64 << 10;
 
 /// The messages of all channels that are waiting to be sent on one link between two members.
 #[derive(Default)]
@@ -34,6 +39,8 @@ pub struct Outbox {
     /// Whether the other member seems to be unresponsive: a pop was undone because the member did not answer
     /// a liveness probe, and the member has not answered any probe since.
     is_silent: Cell<bool>,
+    /// On the forwarder: the bytes of input that the link's sessions keep for a resumption.
+    kept_bytes: Cell<usize>,
 }
 
 impl Outbox {
@@ -48,7 +55,10 @@ impl Outbox {
         if frames.is_empty() {
             self.filled.notify_one();
         }
-        match frames.back_mut().filter(|frame| frame.len() + message.body.len() <= FRAME_BYTES) {
+        // A frame arrives completely or not at all. So a reply that arrives has its ticket and its mark.
+        let belongs_to_reply = matches!(message.kind, Kind::Ticket | Kind::Mark);
+        let bytes_max = if belongs_to_reply { 4 * FRAME_BYTES } else { FRAME_BYTES };
+        match frames.back_mut().filter(|frame| frame.len() + message.body.len() <= bytes_max) {
             Some(frame) => message.write(frame),
             None => message.write(frames.push_back_mut(self.spare.take())),
         }
@@ -78,8 +88,12 @@ pub enum Last {
     Recall,
     /// The master has returned the session ([`Kind::Return`]). The value is the body of that message.
     Return(Bytes),
-    /// The connection has ended ([`Kind::Close`]), or the link has broken.
+    /// The connection has ended ([`Kind::Close`]).
     Close,
+    /// The master no longer serves, and the session may be resumed on the next one ([`Kind::Interrupt`]).
+    Interrupted,
+    /// The link has broken, or the forwarder has given up on this master.
+    Lost,
 }
 
 /// One end of a channel. Only one task may wait on the channel.
@@ -95,6 +109,10 @@ pub struct Channel {
     /// Input has been forwarded since the master's last reply. Further input may then be part of a value, or
     /// may follow an AUTH or a MULTI that the master has not read yet.
     pub awaits_reply: Cell<bool>,
+    /// On the forwarder: input that was read before the session came to this master, and is not sent yet.
+    pub unsent: RefCell<Bytes>,
+    /// On the forwarder: what it keeps in order to resume the session.
+    resume_point: RefCell<Option<Box<ResumePoint>>>,
     number: u64,
     outbox: Rc<Outbox>,
     state: RefCell<State>,
@@ -195,6 +213,8 @@ impl Channel {
             is_probed: Cell::new(false),
             asks_to_kill: Cell::new(None),
             awaits_reply: Cell::new(false),
+            unsent: RefCell::default(),
+            resume_point: RefCell::default(),
             number,
             outbox,
             state: RefCell::new(state),
@@ -223,12 +243,77 @@ impl Channel {
         fits
     }
 
+    // ---- for a resumption ----
+
+    /// Gives the channel a resume point, or takes it away. Returns the previous one.
+    pub fn replace_resume_point(&self, point: Option<Box<ResumePoint>>) -> Option<Box<ResumePoint>> {
+        let bytes_of =
+            |point: &Option<Box<ResumePoint>>| point.as_ref().map_or(0, |point| point.kept_bytes());
+        let added = bytes_of(&point);
+        let previous = self.resume_point.replace(point);
+        self.outbox.kept_bytes.update(|bytes| bytes + added - bytes_of(&previous));
+        previous
+    }
+
+    /// Runs `work` on the resume point, if there is one.
+    #[inline]
+    pub fn with_resume_point<R>(&self, work: impl FnOnce(&mut ResumePoint) -> R) -> Option<R> {
+        let mut point = self.resume_point.borrow_mut();
+        let point = point.as_deref_mut()?;
+        let others = self.outbox.kept_bytes.get() - point.kept_bytes();
+        let result = work(point);
+        if point.kept_bytes() > KEPT_BYTES_OF_EACH.max(KEPT_BYTES_MAX.saturating_sub(others)) {
+            point.discard_input();
+        }
+        self.outbox.kept_bytes.set(others + point.kept_bytes());
+        Some(result)
+    }
+
+    /// Tells the master what has arrived, unless the master knows that already.
+    pub fn confirm(&self) {
+        if let Some(Some(confirmation)) = self.with_resume_point(ResumePoint::take_confirmation) {
+            self.send(Kind::Confirm, &confirmation.encode());
+        }
+    }
+
+    /// As [`Self::try_write`], for the client's input. The input is also kept for a resumption.
+    ///
+    /// # Errors
+    /// As [`Self::try_write`].
+    pub fn forward_input(&self, input: &[u8]) -> io::Result<usize> {
+        self.confirm();
+        let count = self.try_write(input)?;
+        self.with_resume_point(|point| point.keep(&input[..count]));
+        Ok(count)
+    }
+
+    /// [`Kind::Resumed`] has arrived, so the input from `offset` on is to be sent.
+    ///
+    /// # Errors
+    /// When the session does not wait for that message, or never had such input.
+    pub fn on_resumed(&self, offset: u64) -> Result<(), &'static str> {
+        let resume = |point: &mut ResumePoint| point.resume_at(offset, &self.unsent.borrow());
+        let input = self.with_resume_point(resume).flatten();
+        self.unsent.replace(input.ok_or("the master has resumed a session at an impossible offset")?.into());
+        self.client.wake.send();
+        Ok(())
+    }
+
+    /// Whether the channel has ended in both directions.
+    pub fn has_ended(&self) -> bool {
+        !matches!(self.state.borrow().last, None | Some(Last::End | Last::Recall))
+    }
+
     // ---- for the link ----
 
     /// Called when data have arrived as a part of `frame`. Returns `false` if the other side has sent more
     /// than its credit allows.
     pub fn on_data(&self, bytes: &[u8], frame: &Bytes) -> bool {
         let mut state = self.state.borrow_mut();
+        if state.last == Some(Last::Lost) {
+            return true;
+        }
+        self.with_resume_point(|point| point.on_output(bytes.len()));
         self.asks_to_kill.set(None);
         self.awaits_reply.set(false);
         state.received.push(bytes, frame);
@@ -274,14 +359,14 @@ impl Channel {
         self.outbox.in_sync.as_ref().is_some_and(|flag| !flag.load(Ordering::SeqCst))
     }
 
-    /// Records that no more data will arrive. `Last::Return` is never overwritten, so a returned session
-    /// survives a later failure of the link.
+    /// Records that no more data will arrive. The first reason that ends both directions stays, so a
+    /// returned session survives a later failure of the link, and a closed session is not resumed.
     pub fn on_last(&self, last: Last) {
         let mut state = self.state.borrow_mut();
         // The client may have disconnected. Repeat the probe, so that the client's session notices the
         // disconnect before it sends popped elements.
         state.probing = state.probing.and(Some(state.probed));
-        if !matches!(state.last, Some(Last::Return(_))) {
+        if matches!(state.last, None | Some(Last::End | Last::Recall)) {
             state.last = Some(last);
         }
         state.wake();
@@ -384,7 +469,7 @@ impl Channel {
     /// client.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let mut state = self.state.borrow_mut();
-        if state.last == Some(Last::Close) {
+        if matches!(state.last, Some(Last::Close | Last::Interrupted | Last::Lost)) {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
         let count = bytes.len().min(state.credit);

@@ -14,7 +14,11 @@
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
-use serde_bytes::ByteBuf;
+
+use super::resumption::Resumable;
+pub use super::session_state::{
+    Carried, MovedLogin, MovedObservations, MovedSession, MovedTracking, MovedTransaction, MovedWait, Start,
+};
 
 /// Bytes before the body of a message.
 pub const HEADER_BYTES: usize = 13;
@@ -77,6 +81,17 @@ pub enum Kind {
     /// To a busy master, on a new link: a client has sent SCRIPT KILL or FUNCTION KILL on an older link. The
     /// body is the client's id, and `true` for FUNCTION KILL.
     Kill = 19,
+    /// From the master: the session can be resumed from this point. The body is a `Mark`. This kind and the
+    /// following ones are used only after an [`Opening`] with [`Opening::resumable`].
+    Mark = 20,
+    /// To the master: what the forwarder has received. The body is a `Confirmation`.
+    Confirm = 21,
+    /// From the master: where a search for session notes may begin. The body is a `Positions`.
+    Positions = 22,
+    /// From the master: the session is resumed, and continues with the input at this offset (u64).
+    Resumed = 23,
+    /// The channel has ended, but the session may be resumed on the next master.
+    Interrupt = 24,
 }
 
 /// One message.
@@ -105,7 +120,7 @@ impl<'a> Message<'a> {
     /// truncated or of an unknown kind.
     pub fn read(frame: &mut &'a [u8]) -> Option<Self> {
         use Kind::*;
-        const KINDS: [Kind; 19] = [
+        const KINDS: [Kind; 24] = [
             Open,
             Data,
             Credit,
@@ -125,6 +140,11 @@ impl<'a> Message<'a> {
             Probe,
             Busy,
             Kill,
+            Mark,
+            Confirm,
+            Positions,
+            Resumed,
+            Interrupt,
         ];
         let (number, rest) = frame.split_first()?;
         let kind = *KINDS.get(usize::from(*number).checked_sub(1)?)?;
@@ -154,121 +174,9 @@ pub struct Opening {
     /// The number by which the tickets for popped elements identify the process of the forwarding member.
     #[serde(default)]
     pub holder: u32,
-}
-
-/// How a session begins on a member.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Start {
-    /// The client has just connected. With `tls-auth-clients-user`: the names in its checked certificate.
-    New(Option<Vec<String>>),
-    /// The session continues with its state from another member.
-    Moved(Box<MovedSession>),
-}
-
-/// The state that a connection carries from one master to the next.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Carried {
-    /// Its session.
-    pub start: Start,
-    /// Received bytes of requests that have not run yet. There is no other copy of these bytes, so no request
-    /// can run twice.
-    #[serde(with = "serde_bytes")]
-    pub unread: Vec<u8>,
-}
-
-/// The state of a client's session while it moves to another master. The state is captured between two
-/// commands.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct MovedSession {
-    /// The epoch of the master that the session has left.
-    pub epoch: u64,
-    /// The client's login, or `None` if the client has not logged in.
-    pub login: Option<MovedLogin>,
-    /// Whether the client uses RESP3.
-    pub is_resp3: bool,
-    /// The database that the client has chosen with SELECT.
-    pub database: u8,
-    /// The name that the client has set with CLIENT SETNAME.
-    pub name: ByteBuf,
-    /// CLIENT SETINFO: name and version.
-    pub library: (ByteBuf, ByteBuf),
-    /// The mode of CLIENT REPLY: 0 for ON, 1 for OFF, 2 to skip the next reply, 3 to skip the current reply.
-    pub reply_mode: u8,
-    /// Whether CLIENT NO-TOUCH is on.
-    pub no_touch: bool,
-    /// Whether CLIENT NO-EVICT is on.
-    pub no_evict: bool,
-    /// Its open MULTI.
-    pub transaction: Option<MovedTransaction>,
-    /// A watched key has changed.
-    pub has_watched_key_changed: bool,
-    /// The client's subscriptions, in this order: channels, patterns and shard channels.
-    pub subscriptions: [Vec<ByteBuf>; 3],
-    /// Set if the first request in `Carried::unread` was blocked when the session moved.
-    pub blocked: Option<MovedWait>,
-    /// The state of the client's WATCH, CLIENT TRACKING and MONITOR, or `None` if the client uses none of
-    /// them.
-    pub observed: Option<MovedObservations>,
-}
-
-/// The state of a moving client's WATCH, CLIENT TRACKING and MONITOR.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct MovedObservations {
-    /// Each watched key, with its database and the slot sequence up to which the key was watched.
-    pub watched: Vec<(u8, ByteBuf, u64)>,
-    /// The client's CLIENT TRACKING options, or `None` if tracking is off.
-    pub tracking: Option<MovedTracking>,
-    /// The client receives another client's invalidations (CLIENT TRACKING … REDIRECT).
-    pub is_redirect_target: bool,
-    /// It runs MONITOR.
-    pub is_monitor: bool,
-}
-
-/// The CLIENT TRACKING options of a moving client.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct MovedTracking {
-    /// The tracking mode: 0 for the keys that the client reads, 1 for OPTIN, 2 for OPTOUT, 3 for BCAST.
-    pub mode: u8,
-    /// Whether the option NOLOOP is set.
-    pub no_loop: bool,
-    /// The id of the client that gets the invalidations (REDIRECT).
-    pub redirect: Option<u64>,
-    /// The key prefixes that the client tracks (PREFIX).
-    pub prefixes: Vec<ByteBuf>,
-    /// CLIENT CACHING applies to the next request.
-    pub is_caching_set: bool,
-}
-
-/// The login of a moved client.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct MovedLogin {
-    /// The user's name.
-    pub user: String,
-    /// The hashes of that user's passwords; `None` for `nopass`. Different hashes may mean a new user of the
-    /// same name.
-    pub passwords: Option<Vec<String>>,
-}
-
-/// An open MULTI.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct MovedTransaction {
-    /// The arguments of each queued command.
-    pub queue: Vec<Vec<ByteBuf>>,
-    /// Whether a command was refused while it was being queued, so that EXEC will fail.
-    pub failed: bool,
-    /// The database that the last queued SELECT names.
-    pub selected: Option<u8>,
-}
-
-/// The wait of a blocked request.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct MovedWait {
-    /// The remaining time of the request's timeout, or `None` if the request has no timeout.
-    pub left_ms: Option<u64>,
-    /// The request's arguments, if they were resolved when the request began to wait (XREAD with `$`).
-    pub arguments: Option<Vec<ByteBuf>>,
-    /// The request's position among the blocked clients.
-    pub number: u64,
+    /// Set if the session is to survive an election. This needs format level 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resumable: Option<Resumable>,
 }
 
 /// The last message of a master during a handover. The master runs no command after sending it.
@@ -286,6 +194,7 @@ mod tests {
     use holdfast_net::wire::body;
     use holdfast_storage::slots::in_flight::Ticket;
     use holdfast_test_support::samples;
+    use serde_bytes::ByteBuf;
 
     use super::*;
     use crate::client::delivery::Fate;
@@ -334,6 +243,7 @@ mod tests {
             epoch: 7,
             start: Start::New(Some(vec!["app".into()])),
             holder: 3,
+            resumable: None,
         };
         let key = b"queue".as_slice().into();
         let ticket =

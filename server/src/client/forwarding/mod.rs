@@ -3,7 +3,19 @@
 //! link, on which each connection has its own channel. `service/` uses this module. Modules in
 //! layer order, lowest first.
 
+/// FORMAT: the state of a session that moves to another master.
+pub mod session_state;
+/// FORMAT: the messages with which a session is resumed after an election.
+pub mod resumption;
 /// FORMAT: the messages on a link.
 pub mod messages;
+/// What a forwarder keeps in order to resume a session.
+pub(crate) mod resume_point;
 /// One client's bytes on a link, with flow control.
 pub(crate) mod channel;
+/// What a master tells the forwarder and the log about a session.
+pub(crate) mod journal;
+/// The requests of a resumed session that an earlier master may have run.
+pub(crate) mod replay;
+/// Finds out from the log how far a session has come.
+pub(crate) mod recovery;

@@ -3,6 +3,8 @@
 
 /// The user that a client is logged in as.
 mod login;
+/// Captures a session's state for another master.
+pub(crate) mod saved;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use holdfast_protocol::glob;
 use holdfast_protocol::resp::{Arguments, Protocol};
 
 use super::clients::{ClientInfo, memory_of_name};
+use super::forwarding::replay::Replay;
 use super::long_search::LongSearch;
 use super::message_queue::Publication;
 use super::pubsub::{Channels, SubscriptionKind};
@@ -305,6 +308,13 @@ pub struct Session {
     /// Whether the running request has changed something that other threads check before they run a request,
     /// for example a pause or a user's permissions.
     pub has_intervened: bool,
+    /// Whether a command may have changed the part of this state that another master would need.
+    pub may_have_changed: bool,
+    /// The scripts of EVAL that are known to be stored in the log, after the generation of the node's script
+    /// cache for which that is true.
+    pub stored_scripts: (u64, std::collections::BTreeSet<holdfast_lua::scripts::Sha>),
+    /// Set while a resumed session runs the requests that an earlier master was given.
+    pub(crate) replay: Option<Box<Replay>>,
 }
 
 impl Session {
@@ -333,6 +343,9 @@ impl Session {
             writer: Grant::default(),
             audited_streams: Vec::new(),
             has_intervened: false,
+            may_have_changed: false,
+            stored_scripts: Default::default(),
+            replay: None,
         }
     }
 
@@ -340,7 +353,13 @@ impl Session {
     /// subscriptions and tracking.
     pub fn reset(&mut self, login: Login) {
         let shown_lsn = self.shown_lsn;
-        *self = Self { shown_lsn, ..Self::new(self.info.clone(), self.login.clone()) };
+        let replay = self.replay.take();
+        *self = Self {
+            shown_lsn,
+            replay,
+            may_have_changed: true,
+            ..Self::new(self.info.clone(), self.login.clone())
+        };
         self.set_login(login);
         self.info.reset();
         self.share_transaction_size();

@@ -16,6 +16,7 @@ use crate::client::forwarding::channel::Channel;
 use crate::client::stream::FromClient;
 use crate::platform::sabotage::{self, Switch};
 use crate::request::reply_gate::Output;
+use crate::request::resumable;
 use crate::{delivery, platform};
 
 /// How long to wait before retrying, when a pop could not be undone. That happens during CLIENT PAUSE or a
@@ -42,9 +43,19 @@ impl Connection {
             return Ok(self.session.info.service.session_epoch.is_recalled().then_some(Then::Leave));
         };
         let has_pop = self.reply(&answer, &waiting)?;
+        {
+            let mut output = self.outlet.output.borrow_mut();
+            output.journal.iter_mut().for_each(|journal| journal.unblock());
+            resumable::end_request(&self.worker.node, &mut self.session, &mut output);
+        }
+        if self.outlet.output.borrow().journal.is_some() {
+            self.submit();
+        }
         drop(waiting);
         if let (true, FromClient::Forwarded(channel)) = (has_pop, &self.input)
             && let channel = channel.clone()
+            // A replay cannot go back to an earlier request.
+            && self.session.replay.is_none()
             && Box::pin(self.undo_pop_if_silent(channel, answer.bytes.len())).await?
         {
             self.session.retry.queue_position = position;
@@ -66,6 +77,7 @@ impl Connection {
         }
         waiting.count_error(&answer.bytes);
         if !waiting.is_wanted {
+            self.outlet.output.borrow_mut().gate(answer.point.lsn);
             return Ok(false);
         }
         let mut output = self.outlet.output.borrow_mut();
@@ -104,6 +116,8 @@ impl Connection {
             output.wake_when_sent = false;
             if output.undo_pop(length, |pop| delivery::undo_now(&self.worker.node, pop)) {
                 channel.on_pop_undone();
+                // The session's next mark must not get ahead of the note that invalidates the pop's reply.
+                output.gate(self.worker.node.store.log().end().lsn);
                 return Ok(true);
             }
             if !is_held(&output) {

@@ -23,13 +23,14 @@ use super::certificate;
 use super::worker::{ConnectedClient, Worker};
 use crate::blocking::{Answer, BlockedRequest};
 use crate::client::forwarding::messages::{Carried, Start};
+use crate::client::forwarding::resumption::Resumable;
 use crate::client::session::{ReplyMode, Session};
 use crate::client::stream::{FromClient, ToClient};
 use crate::config::{CertificateUser, Config};
 use crate::net::rounds::LastTurn;
 use crate::platform::{self, ClientStream};
 use crate::request::reply_gate::Outlet;
-use crate::request::{Delay, LaterReply};
+use crate::request::{Delay, LaterReply, resumable};
 
 /// Input that was read and not yet run.
 mod unread;
@@ -49,6 +50,8 @@ mod psync;
 mod observations;
 /// A session that moves between the members of a replica set.
 mod moving;
+/// Resumes a session that was interrupted by an election.
+mod resuming;
 
 use bulk_queue::BulkWrites;
 use unread::{READ_BYTES, Unread};
@@ -69,7 +72,7 @@ const CLUSTER_DOWN: &[u8] = b"-CLUSTERDOWN ";
 /// Serves a client until it disconnects, is killed or breaks the protocol.
 pub async fn serve(worker: Rc<Worker>, stream: ClientStream, client: ConnectedClient) {
     if let Some((input, outlet, start)) = accept(&worker, stream, &client).await {
-        run_session(worker.clone(), input, outlet.clone(), Carried { start, unread: Vec::new() }).await;
+        run_session(worker.clone(), input, outlet.clone(), Carried { start, unread: Vec::new() }, None).await;
         worker.node.deliveries.end_connection(&outlet.info).await;
     }
 }
@@ -109,12 +112,14 @@ pub async fn accept(
 }
 
 /// Runs the client's requests on this node. If the session was recalled for a handover, returns the state to
-/// carry to the next master. Returns `None` if the connection has ended.
+/// carry to the next master. Returns `None` if the connection has ended. If `resumable` says that the session
+/// was interrupted, the unread input of a client with a socket on this node must begin at its mark.
 pub async fn run_session(
     worker: Rc<Worker>,
     input: FromClient,
     outlet: Rc<Outlet>,
     Carried { start, unread }: Carried,
+    resumable: Option<Resumable>,
 ) -> Option<(FromClient, Carried)> {
     let session = Session::new(outlet.info.clone(), worker.node.new_login());
     let parser = RequestParser::default();
@@ -131,7 +136,11 @@ pub async fn run_session(
         holds_mail: false,
         last_turn: LastTurn::default(),
     };
-    let ended = match Box::pin(connection.begin(start)).await {
+    let begun = match resumable {
+        Some(resumable) => Box::pin(connection.begin_resumable(start, resumable)).await,
+        None => Box::pin(connection.begin(start)).await,
+    };
+    let ended = match begun {
         Ok(()) => connection.run().await,
         Err(error) => Err(error),
     };
@@ -235,6 +244,7 @@ impl Connection {
                 Event::Woken => {
                     self.drain_below(OUTPUT_PAUSE_BYTES).await?;
                     if self.unread.is_empty() {
+                        self.mark_new_login();
                         continue;
                     }
                     0
@@ -386,9 +396,15 @@ impl Connection {
                         output.gate(point.lsn);
                     }
                     if is_last {
+                        self.outlet.output.borrow_mut().journal.iter_mut().for_each(|journal| journal.stop());
                         self.submit();
                         return Ok(Then::Close);
                     }
+                    resumable::end_request(
+                        &self.worker.node,
+                        &mut self.session,
+                        &mut self.outlet.output.borrow_mut(),
+                    );
                 }
                 StopReason::Blocked(waiting, length) => {
                     if let Some(then) = self.wait_until_served(waiting, length).await? {
@@ -511,8 +527,20 @@ impl Connection {
         may_stay
     }
 
+    /// Sends the forwarder a mark if the passwords of a waiting client's user have changed.
+    fn mark_new_login(&self) {
+        let journaled = self.outlet.output.borrow().journal.as_ref().map(|journal| journal.users_version);
+        if journaled.is_some_and(|version| version != self.session.login.version) {
+            self.submit();
+        }
+    }
+
     fn submit(&self) {
         let mut output = self.outlet.output.borrow_mut();
+        if let Some(journal) = &mut output.journal {
+            resumable::follow_login(&self.session, journal);
+            output.mark();
+        }
         if let Some(lsn) = output.messages_lsn.take() {
             self.worker.gate.note_messages(lsn);
         }

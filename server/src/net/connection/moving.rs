@@ -1,7 +1,7 @@
 //! Saves and restores a session that moves between the members of a replica set.
 
 use std::io;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use holdfast_ids::{DatabaseId, Epoch};
 use holdfast_protocol::command_table::resolve;
@@ -10,19 +10,16 @@ use serde_bytes::ByteBuf;
 
 use super::{Connection, disconnected, observations};
 use crate::acl::User;
-use crate::client::forwarding::messages::{
-    Carried, MovedLogin, MovedSession, MovedTransaction, MovedWait, Start,
-};
+use crate::client::forwarding::messages::{Carried, MovedLogin, MovedSession, MovedTransaction, Start};
 use crate::client::pubsub::SubscriptionKind;
-use crate::client::session::{Proof, QueuePosition, QueuedCommand, ReplyMode, Session, Transaction};
+use crate::client::session::saved::{REPLY_MODES, login_of, passwords_of, save};
+use crate::client::session::{Proof, QueuePosition, QueuedCommand, Session, Transaction};
 use crate::client::stream::FromClient;
 use crate::client::tracking::TrackingMode;
 use crate::node::{Node, permission};
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
-/// The reply modes, in the order of their numbers in [`MovedSession::reply_mode`].
-const REPLY_MODES: [ReplyMode; 4] = [ReplyMode::On, ReplyMode::Off, ReplyMode::SkipNext, ReplyMode::Skip];
 /// Polling interval, in ms, while messages or replies wait for the log.
 const CHECK_PERIOD_MS: u64 = 1;
 
@@ -73,6 +70,13 @@ impl Connection {
                 self.check_connected()?;
             }
         }
+        // A handover would forget which requests an earlier master may have run. So the forwarder has to
+        // resume such a session from its mark.
+        let is_blocked = self.session.retry.queue_position.is_some();
+        if self.session.replay.as_ref().is_some_and(|replay| !(is_blocked && replay.is_at_last_request())) {
+            info.service.session_epoch.interrupt(|_| true);
+            return Ok(None);
+        }
         if observed.is_none()
             || self.session.transfers.backup.is_some()
             || !self.session.follow_users(&node.users)
@@ -94,55 +98,8 @@ impl Connection {
     }
 }
 
-fn args<'a>(args: impl IntoIterator<Item = &'a Box<[u8]>>) -> Vec<ByteBuf> {
-    args.into_iter().map(|word| ByteBuf::from(word.to_vec())).collect()
-}
-
 fn boxed<C: FromIterator<Box<[u8]>>>(args: Vec<ByteBuf>) -> C {
     args.into_iter().map(ByteBuf::into_boxed_slice).collect()
-}
-
-fn passwords_of(user: &User) -> Option<Vec<String>> {
-    (!user.needs_no_password()).then(|| user.passwords.clone())
-}
-
-fn login_of(Session { login, .. }: &Session) -> Option<MovedLogin> {
-    login
-        .is_authenticated
-        .then(|| MovedLogin { user: login.user.name.to_string(), passwords: passwords_of(&login.user) })
-}
-
-/// The session's state for a move, without the login, which may still change.
-fn save(session: &Session) -> MovedSession {
-    let info = &session.info;
-    let library = (info.library.name.get().to_vec(), info.library.version.get().to_vec());
-    MovedSession {
-        epoch: info.service.session_epoch.epoch().unwrap_or_default().0,
-        login: None,
-        is_resp3: session.protocol == Protocol::Resp3,
-        database: session.database().0,
-        name: info.name.get().to_vec().into(),
-        library: (library.0.into(), library.1.into()),
-        reply_mode: (0..)
-            .zip(REPLY_MODES)
-            .find(|(_, mode)| *mode == session.reply_mode)
-            .map_or(0, |(number, _)| number),
-        no_touch: session.no_touch(),
-        no_evict: info.options.no_evict.load(Relaxed),
-        transaction: session.transaction.as_ref().map(|transaction| MovedTransaction {
-            queue: transaction.queue.iter().map(|command| args(&command.arguments)).collect(),
-            failed: transaction.failed,
-            selected: transaction.selected.map(|database| database.0),
-        }),
-        has_watched_key_changed: session.watching.flag.load(Acquire),
-        observed: None,
-        subscriptions: SubscriptionKind::ALL.map(|kind| args(session.subscriptions.of(kind))),
-        blocked: session.retry.queue_position.as_ref().map(|position| MovedWait {
-            left_ms: position.deadline_ms.map(|at_ms| at_ms.saturating_sub(platform::monotonic_ms())),
-            arguments: position.arguments.as_deref().map(args),
-            number: position.number,
-        }),
-    }
 }
 
 async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Result<(), &'static str> {

@@ -8,15 +8,13 @@ use holdfast_ids::{DatabaseId, SlotId, SlotSequence};
 use serde_bytes::ByteBuf;
 
 use crate::client::clients::ClientInfo;
-use crate::client::forwarding::messages::{MovedObservations, MovedTracking};
+use crate::client::forwarding::messages::MovedObservations;
+use crate::client::session::saved::{TRACKING_MODES, tracking_of};
 use crate::client::session::{Session, Watching};
 use crate::client::tracking::{Caching, Tracker, TrackingMode};
 use crate::node::Node;
 use crate::platform;
 
-/// The tracking modes, in the order of their numbers in [`MovedTracking::mode`].
-const MODES: [TrackingMode; 4] =
-    [TrackingMode::Read, TrackingMode::OptIn, TrackingMode::OptOut, TrackingMode::Broadcast];
 /// How long a session waits for its REDIRECT target to arrive, and how often it checks, ms.
 const REDIRECT_MS_MAX: u64 = 5000;
 const CHECK_PERIOD_MS: u64 = 1;
@@ -37,13 +35,7 @@ pub(super) fn take(node: &Node, session: &mut Session) -> Option<MovedObservatio
     if tracker.as_ref().is_some_and(stays) {
         return None;
     }
-    let tracking = tracker.map(|tracker| MovedTracking {
-        mode: (0..).zip(MODES).find(|(_, mode)| *mode == tracker.mode).map_or(0, |(number, _)| number),
-        no_loop: tracker.no_loop,
-        redirect: tracker.redirect.map(|to| to.id),
-        prefixes: tracker.prefixes.into_iter().map(|prefix| prefix.into_vec().into()).collect(),
-        is_caching_set: session.tracking.caching != Caching::Unset,
-    });
+    let tracking = tracker.map(|tracker| tracking_of(session, tracker));
     let [is_redirect_target, is_monitor] =
         [&info.tracking.is_redirect_target, &info.is_monitor].map(|flag| flag.swap(false, Relaxed));
     let observed = MovedObservations { watched: watched.collect(), tracking, is_redirect_target, is_monitor };
@@ -81,7 +73,7 @@ pub(super) async fn resume(
         let users = node.users.clone();
         node.tracking.invalidate_all(&Tracker {
             client,
-            mode: MODES[0],
+            mode: TrackingMode::Read,
             no_loop: false,
             redirect,
             prefixes: Vec::new(),
@@ -90,7 +82,7 @@ pub(super) async fn resume(
     }
     info.tracking.is_redirect_target.store(observed.is_redirect_target, Release);
     let Some(tracking) = observed.tracking else { return Ok(()) };
-    let mode = *MODES.get(usize::from(tracking.mode)).ok_or("unknown tracking mode")?;
+    let mode = *TRACKING_MODES.get(usize::from(tracking.mode)).ok_or("unknown tracking mode")?;
     let redirect = match tracking.redirect {
         Some(id) => Some(
             platform::within_ms(REDIRECT_MS_MAX, arrival_of(node, id))

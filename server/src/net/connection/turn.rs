@@ -11,7 +11,8 @@ use super::{Connection, SHARED_BYTES, StopReason, output_max};
 use crate::client::client_memory;
 use crate::client::message_queue::must_pause;
 use crate::net::worker::Worker;
-use crate::request::{Outcome, RunScratch};
+use crate::platform::sabotage::{self, Switch};
+use crate::request::{Outcome, RunScratch, resumable};
 
 impl Connection {
     pub(super) fn run_requests(&mut self, bulk_writes: BulkWrites) -> StopReason {
@@ -41,6 +42,7 @@ impl Connection {
         let mut limits = scratch.request_limits(&self.session);
         let mut output_max = output_max(&self.session, scratch.config());
         let allowed_bytes = bulk_writes.allowed_bytes(&self.worker, &self.session, bytes.len());
+        let is_followed = resumable::is_followed(&self.session, &output);
         let mut consumed = 0;
         let mut batch = Batch::default();
         let reason = loop {
@@ -75,6 +77,7 @@ impl Connection {
                         let error = CommandError::Protocol(error);
                         ReplyWriter::new(&mut output.bytes, self.session.protocol).error(&error);
                         output.gate_in_order();
+                        output.journal.iter_mut().for_each(|journal| journal.stop());
                         break StopReason::Close;
                     }
                 },
@@ -82,13 +85,32 @@ impl Connection {
             if consumed + length > allowed_bytes && may_write(&self.session, arguments) {
                 break StopReason::BulkWrite(length);
             }
-            let outcome = crate::request::run_request(
+            let start = output.bytes.len();
+            if is_followed {
+                resumable::begin_request(&mut self.session, &mut output, length);
+                if sabotage::is_on(Switch::NotedReadsRunAgain)
+                    && resumable::skip_noted_write(&self.worker.node, &mut self.session, &mut output, length)
+                {
+                    consumed += length;
+                    continue;
+                }
+            }
+            let mut outcome = crate::request::run_request(
                 &self.worker.node,
                 &mut self.session,
                 arguments,
                 &mut output,
                 &mut scratch,
             );
+            if is_followed {
+                resumable::end_attempt(
+                    &self.worker.node,
+                    &mut self.session,
+                    &mut output,
+                    start,
+                    &mut outcome,
+                );
+            }
             match outcome {
                 Outcome::Done => consumed += length,
                 Outcome::Close => {

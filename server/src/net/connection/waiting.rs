@@ -186,6 +186,7 @@ impl Connection {
         // its own user must still get the reply.
         if self.session.info.wait.blocked.lock().is_some() {
             self.may_stay();
+            self.mark_new_login();
         }
         if !self.holds_mail {
             self.take_some_mail();

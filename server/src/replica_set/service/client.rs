@@ -8,23 +8,27 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
-use bytes::{BufMut, Bytes};
-use holdfast_ids::Epoch;
+use bytes::{Buf, BufMut};
+use holdfast_ids::{Epoch, Incarnation};
 use holdfast_lua::scripts::KillTarget;
 use holdfast_net::wire::body;
+use holdfast_storage::slots::session_notes::SessionId;
 use tokio::io::AsyncReadExt;
 
-use super::links::{Dialed, Links};
+use super::links::{Dialed, Links, OpenChannel};
 use crate::client::clients::ClientInfo;
-use crate::client::delivery::{Deliveries, Fate};
+use crate::client::delivery::Fate;
 use crate::client::forwarding::channel::{Channel, Last};
 use crate::client::forwarding::messages::{Carried, Kind, Opening, Start};
+use crate::client::forwarding::resume_point::{MasterEnd, ResumePoint};
+use crate::client::forwarding::resumption::Unresumed;
 use crate::client::stream::{FromClient, ToClient};
 use crate::net::connection;
 use crate::net::worker::{ConnectedClient, Worker};
 use crate::node::service_state::ServiceTarget;
 use crate::platform::{self, ClientStream};
 use crate::request::reply_gate::Outlet;
+use crate::request::resumable::count_unresumed;
 
 /// A client waits for a master for `cluster-node-timeout` plus this many ms.
 pub(super) const ELECTION_MS_MAX: u64 = 5000;
@@ -36,31 +40,68 @@ const LAST_OUTPUT_TIMEOUT_MS: u64 = 5000;
 /// resets it, which can lose replies in flight.
 const LINGER_MS: u64 = 500;
 
+/// A session that is between two masters.
+struct Travelling {
+    origin: Origin,
+    /// Input that no master has been given.
+    unread: Vec<u8>,
+}
+
+/// Where a session comes from.
+enum Origin {
+    /// The session is new, or the previous master has returned it. No request is outstanding.
+    Complete(Start),
+    /// The session has lost its master.
+    Interrupted(Box<ResumePoint>, LostMaster),
+}
+
+/// The master on which a session was interrupted.
+#[derive(Clone, Copy)]
+struct LostMaster {
+    epoch: Epoch,
+    start: Incarnation,
+    end: MasterEnd,
+}
+
+impl LostMaster {
+    /// Whether the session has to wait for a later epoch than this one.
+    fn excludes(self, epoch: Epoch) -> bool {
+        epoch < self.epoch || epoch == self.epoch && self.end == MasterEnd::SteppedDown
+    }
+
+    /// Whether `link` leads to the same master in the same epoch. A master that has restarted is another one.
+    fn is(self, epoch: Epoch, link: Option<&Dialed>) -> bool {
+        epoch == self.epoch && link.is_none_or(|link| link.start.get() == self.start)
+    }
+}
+
+impl From<Carried> for Travelling {
+    fn from(Carried { start, unread }: Carried) -> Self {
+        Self { origin: Origin::Complete(start), unread }
+    }
+}
+
 /// Serves a client of `service-port` until its connection ends. Each pass of the loop runs the session on one
-/// master; in a handover the session comes back in `carried`, and moves to the next master.
+/// master, until a handover or an election sends the session on to the next master.
 pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, client: ConnectedClient) {
     let Some((mut input, outlet, start)) = connection::accept(&worker, stream, &client).await else { return };
     let info = &client.info;
-    let mut carried = Carried { start, unread: Vec::new() };
+    let mut session = Travelling::from(Carried { start, unread: Vec::new() });
     // Disable the login timeout here: the node that runs the session enforces it.
     info.is_logged_in.store(true, Ordering::Relaxed);
     while let Some((epoch, link)) =
-        Box::pin(find_master(&worker, &links, &mut input, info, &mut carried)).await
+        Box::pin(find_master(&worker, &links, &mut input, info, &mut session)).await
     {
-        info.service.is_forwarded.store(link.is_some(), Ordering::Relaxed);
         let left = match link {
-            None => {
-                worker.node.clients.await_login(info.id);
-                connection::run_session(worker.clone(), input, outlet.clone(), carried).await
-            }
+            None => run_here(&worker, input, &outlet, session).await,
             Some(link) => {
                 let open = links.open(link, info.clone());
-                let left = forward(&worker, &mut input, &outlet, &open.channel, epoch, carried).await;
-                left.map(|carried| (input, carried))
+                let left = forward(&worker, &links, &mut input, &outlet, &open, epoch, session).await;
+                left.map(|session| (input, session))
             }
         };
         let Some(left) = left else { return worker.node.deliveries.end_connection(info).await };
-        (input, carried) = left;
+        (input, session) = left;
         info.service.session_epoch.set(None);
         info.is_logged_in.store(true, Ordering::Relaxed);
     }
@@ -76,6 +117,25 @@ pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, c
     Box::pin(platform::within_ms(LINGER_MS, discard)).await;
 }
 
+/// Runs the session on this node. Returns the session if it leaves in a handover.
+async fn run_here(
+    worker: &Rc<Worker>,
+    input: FromClient,
+    outlet: &Rc<Outlet>,
+    Travelling { origin, unread }: Travelling,
+) -> Option<(FromClient, Travelling)> {
+    let (carried, resumable) = match origin {
+        Origin::Complete(start) => (Carried { start, unread }, None),
+        Origin::Interrupted(point, _) => {
+            let (start, resumable) = point.opening(platform::monotonic_ms())?;
+            (Carried { start, unread: [point.into_input(), unread].concat() }, Some(resumable))
+        }
+    };
+    worker.node.clients.await_login(outlet.info.id);
+    let left = connection::run_session(worker.clone(), input, outlet.clone(), carried, resumable).await;
+    left.map(|(input, carried)| (input, carried.into()))
+}
+
 /// Waits for a master, and binds the session to that master's epoch (the *session epoch*). Returns the epoch,
 /// and the link to the master unless this node is the master. Returns `None` if no master appeared in time,
 /// or if the client has left. The client's pending requests do not run in that case.
@@ -84,7 +144,7 @@ async fn find_master(
     links: &Rc<Links>,
     input: &mut FromClient,
     info: &ClientInfo,
-    carried: &mut Carried,
+    Travelling { origin, unread }: &mut Travelling,
 ) -> Option<(Epoch, Option<Rc<Dialed>>)> {
     let node = &worker.node;
     let mut service_route = node.service.service_route.subscribe();
@@ -92,7 +152,12 @@ async fn find_master(
     // A client may send its commands, half-close, and then read the replies. But a client that half-closes
     // after it has had to wait is assumed to have given up.
     let mut has_hung_up = false;
-    let mut has_waited = matches!(&carried.start, Start::Moved(session) if session.blocked.is_some());
+    let (mut has_waited, lost) = match origin {
+        Origin::Complete(start) => {
+            (matches!(start, Start::Moved(session) if session.blocked.is_some()), None)
+        }
+        Origin::Interrupted(_, lost) => (true, Some(*lost)),
+    };
     loop {
         let target = service_route.borrow_and_update().target;
         has_waited |= target == ServiceTarget::Waiting;
@@ -101,16 +166,24 @@ async fn find_master(
         }
         let reach = async {
             match target {
+                ServiceTarget::To(_, epoch) if lost.is_some_and(|lost| lost.excludes(epoch)) => {
+                    std::future::pending().await
+                }
                 ServiceTarget::To(master, epoch) if master == node.store.node_id() => Some((epoch, None)),
                 ServiceTarget::To(master, epoch) => Some((epoch, Some(links.to(master).await?))),
                 _ => std::future::pending().await,
             }
         };
-        let may_read = !has_hung_up && carried.unread.len() < READ_BYTES;
+        let may_read = !has_hung_up && unread.len() < READ_BYTES;
         tokio::select! {
             biased;
             reached = reach => match reached {
                 Some((epoch, link)) => {
+                    // Only the link has failed. The old session may still be running on that master.
+                    if lost.is_some_and(|lost| lost.is(epoch, link.as_deref())) {
+                        return None;
+                    }
+                    info.service.is_forwarded.store(link.is_some(), Ordering::Relaxed);
                     // `timeout` must not close a subscriber or a blocked client before its session is
                     // restored.
                     info.note_activity();
@@ -131,7 +204,7 @@ async fn find_master(
                     return None;
                 }
             }
-            read = input.read_buf(&mut carried.unread), if may_read => {
+            read = input.read_buf(unread), if may_read => {
                 has_hung_up = read.unwrap_or(0) == 0;
                 if !has_hung_up {
                     node.deliveries.on_request(info);
@@ -141,32 +214,58 @@ async fn find_master(
     }
 }
 
-/// Forwards bytes in both directions between the client and the master. Returns the session's state if the
-/// master has returned it for a handover.
-async fn forward(
+/// Opens the session on the master. Returns `None` if that is not possible.
+fn open_session(
     worker: &Worker,
-    input: &mut FromClient,
-    outlet: &Outlet,
+    links: &Links,
     channel: &Channel,
     epoch: Epoch,
-    Carried { start, unread }: Carried,
-) -> Option<Carried> {
-    let ClientInfo { id, address, local_address, connected_at_ms, .. } = *outlet.info;
+    origin: Origin,
+) -> Option<()> {
+    let (start, resumable) = match origin {
+        Origin::Complete(start) if !worker.node.resumes_sessions() => (start, None),
+        origin => {
+            let point = match origin {
+                Origin::Complete(start) => {
+                    let mut id = [0; 8];
+                    platform::fill_with_secret(&mut id).ok()?;
+                    Box::new(ResumePoint::new(SessionId(u64::from_le_bytes(id)), start, links.position.get()))
+                }
+                Origin::Interrupted(point, _) => point,
+            };
+            let (start, resumable) = point.opening(platform::monotonic_ms())?;
+            channel.replace_resume_point(Some(point));
+            (start, Some(resumable))
+        }
+    };
+    let ClientInfo { id, address, local_address, connected_at_ms, .. } = *channel.client;
     let holder = worker.node.deliveries.process.load(Ordering::Relaxed);
     let opening =
-        body::encode(&Opening { id, address, local_address, connected_at_ms, epoch: epoch.0, start, holder });
-    if !opening.is_ok_and(|bytes| channel.send_session(Kind::Open, &bytes)) {
-        return None;
-    }
-    let unsent = unread.into();
-    let ahead = Vec::new();
+        Opening { id, address, local_address, connected_at_ms, epoch: epoch.0, start, holder, resumable };
+    channel.send_session(Kind::Open, &body::encode(&opening).ok()?).then_some(())
+}
+
+/// Forwards bytes in both directions between the client and the master. Returns the session if it can
+/// continue on the next master.
+async fn forward(
+    worker: &Worker,
+    links: &Links,
+    input: &mut FromClient,
+    outlet: &Outlet,
+    open: &OpenChannel,
+    epoch: Epoch,
+    Travelling { origin, unread }: Travelling,
+) -> Option<Travelling> {
+    let channel = &*open.channel;
+    open_session(worker, links, channel, epoch, origin)?;
+    channel.unsent.replace(unread.into());
     let mut requests = Requests {
         worker,
         input,
-        channel,
-        unsent,
-        ahead,
+        open,
+        ahead: Vec::new(),
         is_over: false,
+        has_hung_up: false,
         has_told_of_stop: false,
         has_told_of_close: false,
         sent_last: None,
@@ -185,35 +284,55 @@ async fn forward(
         }
         killed
     });
-    let returned = tokio::select! {
+    let last = tokio::select! {
         biased;
-        returned = send_replies(outlet, channel) => returned?,
+        last = send_replies(outlet, channel) => last?,
         () = killed_or_sent => return None,
     };
-    let mut carried: Carried = body::decode(&returned)
-        .inspect_err(|error| {
-            tracing::warn!(%error, "disconnecting a client: the session that the old master returned for it \
-             cannot be read")
-        })
-        .ok()?;
-    carried.unread.extend_from_slice(&requests.unsent);
-    carried.unread.append(&mut requests.ahead);
+    let mut session = match last {
+        Last::Return(returned) => body::decode::<Carried>(&returned)
+            .inspect_err(|error| {
+                tracing::warn!(%error, "disconnecting a client: the session that the old master returned for it \
+                 cannot be read")
+            })
+            .ok()?
+            .into(),
+        // A client that has closed its side may have sent its requests again on a new connection.
+        Last::Interrupted | Last::Lost if !requests.has_hung_up => {
+            let end = if last == Last::Lost { MasterEnd::Vanished } else { MasterEnd::SteppedDown };
+            let mut point = channel.replace_resume_point(None)?;
+            match point.interrupt(end) {
+                Ok(()) => {}
+                // Subscribers are disconnected by every election, so they are not counted.
+                Err(Unresumed::State) => return None,
+                Err(why) => {
+                    count_unresumed(&worker.node, &outlet.info, why);
+                    return None;
+                }
+            }
+            let lost = LostMaster { epoch, start: open.master_start(), end };
+            Travelling { origin: Origin::Interrupted(point, lost), unread: Vec::new() }
+        }
+        _ => return None,
+    };
+    session.unread.extend_from_slice(&channel.unsent.take());
+    session.unread.append(&mut requests.ahead);
     outlet.info.memory.query_buffer_bytes.store(0, Ordering::Relaxed);
-    Some(carried)
+    Some(session)
 }
 
 /// The direction from the client to the master.
 struct Requests<'a> {
     worker: &'a Worker,
     input: &'a mut FromClient,
-    channel: &'a Channel,
-    /// Input that was read before the session was attached to this master.
-    unsent: Bytes,
+    open: &'a OpenChannel,
     /// Input that was read after the recall. It is kept for the next master.
     ahead: Vec<u8>,
     /// The end of the input was read after the recall. It is read again once the session is on the next
     /// master.
     is_over: bool,
+    /// Whether [`Kind::End`] has been sent.
+    has_hung_up: bool,
     /// Whether [`Kind::Stopping`] has been sent.
     has_told_of_stop: bool,
     /// Whether [`Kind::Closing`] has been sent.
@@ -226,11 +345,17 @@ impl Requests<'_> {
     /// Forwards as much of the client's input as the master's flow control allows. Returns `Ready` when the
     /// client was killed.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let channel = self.channel;
-        let client = &self.channel.client;
+        let channel = &*self.open.channel;
+        let client = &channel.client;
         while client.wake.poll_received(context).is_ready() {}
         if client.killed.load(Ordering::Acquire) {
             return Poll::Ready(());
+        }
+        if client.service.session_epoch.is_interrupted() {
+            self.open.abandon();
+        }
+        if channel.has_ended() {
+            return Poll::Pending;
         }
         if client.service.gets_no_jobs.load(Ordering::Acquire)
             && !std::mem::replace(&mut self.has_told_of_stop, true)
@@ -245,11 +370,22 @@ impl Requests<'_> {
         if client.service.session_epoch.is_recalled() && self.sent_last != Some(Kind::Recall) {
             self.send_last(Kind::Recall);
         }
+        if channel.with_resume_point(|point| point.is_interrupted()) == Some(true) {
+            return Poll::Pending;
+        }
         while self.sent_last.is_none() {
             let room = std::task::ready!(channel.poll_credit(context));
-            if !self.unsent.is_empty() {
-                let sent = channel.try_write(&self.unsent).unwrap_or(0);
-                self.unsent = self.unsent.slice(sent..);
+            if !channel.unsent.borrow().is_empty() {
+                // The input of a client that has given up waiting must not run long afterwards.
+                if client.has_left() && channel.with_resume_point(|point| point.is_repeating()) == Some(true)
+                {
+                    return Poll::Ready(());
+                }
+                let mut unsent = channel.unsent.take();
+                unsent.advance(channel.forward_input(&unsent).unwrap_or(0));
+                if !unsent.is_empty() {
+                    channel.unsent.replace(unsent);
+                }
                 channel.awaits_reply.set(true);
                 continue;
             }
@@ -263,12 +399,13 @@ impl Requests<'_> {
                 // Before sending the request, tell the master which earlier pops the client has confirmed. If
                 // the request pops again, the master can then delete the confirmed elements in the same log
                 // record.
-                for ticket in Deliveries::take_confirmed(client) {
+                for ticket in self.worker.node.deliveries.take_confirmed(client) {
                     channel.send_value(Kind::Fate, &(Fate::Received, ticket));
                 }
             }
             // Input sent before the connection broke still runs, as on a direct connection to the master.
-            if read.and_then(|_| channel.try_write(&shared)).is_err() {
+            if read.and_then(|_| channel.forward_input(&shared)).is_err() {
+                self.has_hung_up = true;
                 self.send_last(Kind::End);
             }
             shared.clear();
@@ -281,9 +418,10 @@ impl Requests<'_> {
     /// client has read its replies, and many clients read none until they have sent their whole pipeline.
     /// This function never returns `Ready`.
     fn poll_read_ahead(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        while self.channel.may_read_ahead.get() && !self.is_over {
-            let bytes = self.unsent.len() + self.ahead.len();
-            self.channel.client.memory.query_buffer_bytes.store(bytes, Ordering::Relaxed);
+        let channel = &self.open.channel;
+        while channel.may_read_ahead.get() && !self.is_over {
+            let bytes = channel.unsent.borrow().len() + self.ahead.len();
+            channel.client.memory.query_buffer_bytes.store(bytes, Ordering::Relaxed);
             if bytes >= self.worker.node.config.snapshot().client_query_buffer_limit {
                 break;
             }
@@ -292,7 +430,7 @@ impl Requests<'_> {
             let read = std::task::ready!(pin!(self.input.read_buf(&mut *shared)).poll(context));
             self.is_over = read.unwrap_or(0) == 0;
             if !self.is_over {
-                self.worker.node.deliveries.on_request(&self.channel.client);
+                self.worker.node.deliveries.on_request(&channel.client);
             }
             self.ahead.extend_from_slice(&shared);
             shared.clear();
@@ -301,19 +439,17 @@ impl Requests<'_> {
     }
 
     fn send_last(&mut self, kind: Kind) {
-        self.channel.send(kind, &[]);
+        self.open.channel.send(kind, &[]);
         self.sent_last = Some(kind);
     }
 }
 
-/// Passes the master's output to the client. Returns the body of [`Kind::Return`], or `None` if the channel
-/// ends in another way.
-async fn send_replies(outlet: &Outlet, channel: &Channel) -> Option<Bytes> {
+/// Passes the master's output to the client. Returns why the channel has ended, or `None` if the client
+/// has not taken all output.
+async fn send_replies(outlet: &Outlet, channel: &Channel) -> Option<Last> {
     loop {
-        match poll_fn(|context| channel.poll_received(context)).await {
-            Some(Last::Return(session)) => return Some(session),
-            Some(_) => return None,
-            None => {}
+        if let Some(last) = poll_fn(|context| channel.poll_received(context)).await {
+            return Some(last);
         }
         match channel.take(|bytes| outlet.stream.try_write(bytes)) {
             Ok(count @ 1..) => {

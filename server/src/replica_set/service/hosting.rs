@@ -1,18 +1,24 @@
 //! The master's side of a link: runs the sessions of the clients that another member forwards.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use holdfast_ids::Epoch;
+use holdfast_ids::{Epoch, Lsn};
 use holdfast_lua::scripts::{KillTarget, Sha};
 use holdfast_net::links::connect::{BusConnection, adopt};
 use holdfast_net::wire::body;
+use holdfast_storage::standby::source::position_at;
 
 use super::link::Link;
 use crate::client::clients::ClientInfo;
+use crate::client::delivery::Deliveries;
 use crate::client::forwarding::channel::{Channel, Last, Outbox};
 use crate::client::forwarding::messages::{Carried, Kind, Message, Opening, Start};
+use crate::client::forwarding::resumption::{Confirmation, Positions};
 use crate::client::stream::{FromClient, ToClient};
 use crate::net::connection;
 use crate::net::worker::{ConnectedClient, Worker};
@@ -27,6 +33,50 @@ const CHECK_PERIOD_MS: u64 = 10;
 /// member closes an idle connection within 400 ms. The rest of the time lets the application's job worker
 /// notice the close.
 const JOBS_HELD_MS: u64 = 1000;
+/// Interval between two messages of [`Kind::Positions`], ms. After an election, the new master searches the
+/// log of one or two such intervals.
+const POSITIONS_PERIOD_MS: u64 = 500;
+
+/// A link, as the master sees it.
+struct HostedLink {
+    link: Link,
+    /// The output of each resumable session, by the number of its channel.
+    resumable: RefCell<BTreeMap<u64, Rc<Outlet>>>,
+    /// Whether the forwarder has opened a resumable session, and so understands [`Kind::Positions`].
+    wants_positions: Cell<bool>,
+}
+
+impl HostedLink {
+    async fn keep_sending_positions(&self, node: &Node) -> Infallible {
+        loop {
+            platform::sleep_ms(POSITIONS_PERIOD_MS).await;
+            if self.wants_positions.get() {
+                self.send_positions(node);
+            }
+        }
+    }
+
+    fn send_positions(&self, node: &Node) {
+        let log = node.store.log();
+        let committed = log.positions().committed_lsn();
+        if node.served_epoch().is_none() || committed == Lsn::ZERO {
+            return;
+        }
+        let common = position_at(&log.epoch_history(), committed);
+        let exception = |(number, outlet): (&u64, &Rc<Outlet>)| {
+            // This is checked after the log's position was read. So the note for a client that still waits
+            // will lie after that position.
+            let blocked = outlet.info.wait.blocked.lock().clone();
+            let may_advance = blocked.is_none_or(|blocked| blocked.is_waiting());
+            let own = outlet.output.borrow_mut().journal.as_mut()?.position(may_advance.then_some(common));
+            (own != Some(common)).then_some((*number, own))
+        };
+        let exceptions = self.resumable.borrow().iter().filter_map(exception).collect();
+        if let Ok(body) = body::encode(&Positions { common, exceptions }) {
+            self.link.outbox.put(Message { kind: Kind::Positions, channel: 0, body: &body });
+        }
+    }
+}
 
 /// Serves a link that another member has opened, until it ends.
 pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
@@ -42,11 +92,16 @@ pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
             return tracing::warn!(%error, %member, "a link that forwards clients could not be registered");
         }
     };
-    let link = Rc::new(Link::with(Outbox::of_master(cluster.in_sync_flag(member))));
-    let why = link.run(node, connection, |message, _| on_message(&worker, &link, message)).await;
-    let channels = link.channels.take();
+    let link = Link::with(Outbox::of_master(cluster.in_sync_flag(member)));
+    let hosted =
+        Rc::new(HostedLink { link, resumable: RefCell::default(), wants_positions: Cell::new(false) });
+    let why = tokio::select! {
+        biased;
+        why = hosted.link.run(node, connection, |message, _| on_message(&worker, &hosted, message)) => why,
+        never = hosted.keep_sending_positions(node) => match never {},
+    };
+    let channels = hosted.link.channels.take();
     for channel in channels.values() {
-        channel.on_last(Last::Close);
         channel.client.kill();
     }
     if !channels.is_empty() {
@@ -55,10 +110,17 @@ pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
     }
 }
 
-fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Result<(), String> {
+fn on_message(worker: &Rc<Worker>, hosted: &Rc<HostedLink>, message: Message<'_>) -> Result<(), String> {
+    if message.kind == Kind::Confirm {
+        let confirmation = Confirmation::decode(message.body).ok_or("a confirmation cannot be read")?;
+        if let Some(outlet) = hosted.resumable.borrow().get(&message.channel) {
+            outlet.output.borrow_mut().confirm(confirmation);
+        }
+        return Ok(());
+    }
     let node = &worker.node;
     let unreadable = |error: body::BodyError| error.to_string();
-    match (message.kind, link.channel_of(message)) {
+    match (message.kind, hosted.link.channel_of(message)) {
         (Kind::Fate, _) => {
             let (fate, ticket) = body::decode(message.body).map_err(unreadable)?;
             node.deliveries.post(fate, [ticket]);
@@ -67,7 +129,7 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
             return Err("the peer tries to forward clients, but this node is not in a replica set".to_owned());
         }
         (Kind::Open, None) => {
-            open(worker, link, message.channel, body::decode(message.body).map_err(unreadable)?)
+            open(worker, hosted, message.channel, body::decode(message.body).map_err(unreadable)?)
         }
         (Kind::End, Some(channel)) => {
             channel.client.service.has_hung_up.store(true, Ordering::Release);
@@ -84,13 +146,27 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
             channel.on_last(Last::Close);
             channel.client.kill();
         }
+        (Kind::Interrupt, Some(channel)) => {
+            channel.client.service.session_epoch.interrupt(|_| true);
+            channel.on_last(Last::Interrupted);
+            channel.client.kill();
+        }
         (Kind::Stopping, Some(channel)) => {
             channel.client.withhold_jobs();
             tokio::task::spawn_local(hold_jobs(node.clone(), channel));
         }
         (Kind::Closing, Some(channel)) => drop(tokio::task::spawn_local(end_transaction(channel))),
         (Kind::Probe, Some(channel)) => channel.on_probe(),
-        (Kind::End | Kind::Recall | Kind::Close | Kind::Stopping | Kind::Closing | Kind::Probe, None) => {}
+        (
+            Kind::End
+            | Kind::Recall
+            | Kind::Close
+            | Kind::Stopping
+            | Kind::Closing
+            | Kind::Probe
+            | Kind::Interrupt,
+            None,
+        ) => {}
         (Kind::LoadedScript | Kind::EvaluatedScript, _) => {
             // Load the stored scripts from the log first. Otherwise an earlier SCRIPT FLUSH in the log could
             // remove this script later.
@@ -159,9 +235,20 @@ pub(super) async fn wait_for_last_job(node: &Node, client: &ClientInfo) {
     }
 }
 
-fn open(worker: &Rc<Worker>, link: &Rc<Link>, number: u64, opening: Opening) {
-    let Opening { id, address, local_address, connected_at_ms, epoch, start, holder } = opening;
-    let node = &worker.node;
+/// Whether a resumable session has ended because this node no longer serves the session's epoch.
+fn is_interrupted(node: &Node, client: &ClientInfo) -> bool {
+    let serves = || {
+        node.served_epoch() == client.service.session_epoch.epoch()
+            && node.store.slots().are_open_to_commands()
+            && !node.store.log().is_poisoned()
+            && node.replica_set().is_some_and(|set| set.has_lease())
+    };
+    client.service.session_id.get().is_some() && (client.service.session_epoch.is_interrupted() || !serves())
+}
+
+fn open(worker: &Rc<Worker>, hosted: &Rc<HostedLink>, number: u64, opening: Opening) {
+    let Opening { id, address, local_address, connected_at_ms, epoch, start, holder, resumable } = opening;
+    let (node, link) = (&worker.node, &hosted.link);
     if let Start::New(_) = start
         && let Err(line) = ConnectedClient::admit(node, address, true)
     {
@@ -173,19 +260,33 @@ fn open(worker: &Rc<Worker>, link: &Rc<Link>, number: u64, opening: Opening) {
     info.receipts.holder.store(holder, Ordering::Relaxed);
     let channel = Channel::new(number, link.outbox.clone(), info.clone());
     link.channels.borrow_mut().insert(number, channel.clone());
+    let outlet = Outlet::new(ToClient::Forwarded(channel.clone()), info.clone());
+    if let Some(resumable) = &resumable {
+        info.service.session_id.get_or_init(|| resumable.id);
+        hosted.resumable.borrow_mut().insert(number, outlet.clone());
+        if !hosted.wants_positions.replace(true) {
+            hosted.send_positions(node);
+        }
+    }
     let worker = worker.clone();
-    let link = link.clone();
-    let client = ConnectedClient::new(node, info.clone());
+    let hosted = hosted.clone();
+    let client = ConnectedClient::new(node, info);
     tokio::task::spawn_local(async move {
         let input = FromClient::Forwarded(channel.clone());
-        let outlet = Outlet::new(ToClient::Forwarded(channel.clone()), info);
-        let left =
-            connection::run_session(worker.clone(), input, outlet, Carried { start, unread: Vec::new() })
-                .await;
+        let carried = Carried { start, unread: Vec::new() };
+        let left = connection::run_session(worker.clone(), input, outlet, carried, resumable).await;
+        let is_interrupted = left.is_none() && is_interrupted(&worker.node, &client.info);
+        if is_interrupted {
+            Deliveries::leave_to_next_master(&client.info);
+        }
         worker.node.deliveries.end_connection(&client.info).await;
         // Free the client's id first, because the session may come back to this node.
         drop(client);
-        link.channels.borrow_mut().remove(&number);
+        hosted.link.channels.borrow_mut().remove(&number);
+        hosted.resumable.borrow_mut().remove(&number);
+        if is_interrupted {
+            return channel.send(Kind::Interrupt, &[]);
+        }
         // Return the session only if the other member recalled it. Otherwise input may still be in flight.
         let returned = left.filter(|_| channel.last() == Some(Last::Recall));
         let returned = returned.and_then(|(_, carried)| body::encode(&carried).ok());

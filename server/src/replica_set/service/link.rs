@@ -58,7 +58,7 @@ impl Link {
             () = falls_silent(node, peer) => "the other member does not answer".to_owned(),
             never = self.allow_for_busy_workers(node, peer) => match never {},
         };
-        self.channels.borrow().values().for_each(|channel| channel.on_last(Last::Close));
+        self.channels.borrow().values().for_each(|channel| channel.on_last(Last::Lost));
         why
     }
 

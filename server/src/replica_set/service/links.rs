@@ -11,10 +11,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use holdfast_ids::NodeId;
+use holdfast_ids::{Incarnation, NodeId};
 use holdfast_lua::scripts::KillTarget;
 use holdfast_net::wire::body;
 use holdfast_net::wire::frame::FrameKind;
+use holdfast_storage::standby::format::Position;
 use tokio::sync::watch;
 
 use super::link::Link;
@@ -22,6 +23,7 @@ use crate::client::clients::ClientInfo;
 use crate::client::delivery::Fate;
 use crate::client::forwarding::channel::{Channel, Last};
 use crate::client::forwarding::messages::{Kind, Message};
+use crate::client::forwarding::resumption::{Mark, Positions};
 use crate::net::worker::Worker;
 use crate::node::Node;
 use crate::node::service_state::WorkerBeats;
@@ -37,6 +39,8 @@ pub struct Links {
     node: Arc<Node>,
     by_member: RefCell<BTreeMap<NodeId, Rc<Dialed>>>,
     channels_opened: Cell<u64>,
+    /// The newest position that a master has sent. All notes of a new session will lie after it.
+    pub(super) position: Cell<Option<Position>>,
 }
 
 /// A link that this worker has dialed.
@@ -46,6 +50,10 @@ pub(super) struct Dialed {
     long_script: u64,
     /// Whether the link is up. `None` while it is being dialed.
     is_up: watch::Sender<Option<bool>>,
+    /// Which start of the member has answered.
+    pub start: Cell<Incarnation>,
+    /// Whether a session has left the link in order to be resumed on another master.
+    has_lost_session: Cell<bool>,
 }
 
 /// An open channel. Dropping it closes the channel and removes it from its link.
@@ -57,8 +65,26 @@ pub(super) struct OpenChannel {
 impl Drop for OpenChannel {
     fn drop(&mut self) {
         self.dialed.link.channels.borrow_mut().remove(&self.channel.number());
+        self.channel.replace_resume_point(None);
         if self.channel.last().is_none() {
             self.channel.send(Kind::Close, &[]);
+        }
+    }
+}
+
+impl OpenChannel {
+    /// Which start of the master hosts the session.
+    pub fn master_start(&self) -> Incarnation {
+        self.dialed.start.get()
+    }
+
+    /// Gives up on the master. Nothing more is accepted from it for this session.
+    pub fn abandon(&self) {
+        if !self.channel.has_ended() {
+            let is_resumable = self.channel.with_resume_point(|_| ()).is_some();
+            self.channel.send(if is_resumable { Kind::Interrupt } else { Kind::Close }, &[]);
+            self.dialed.has_lost_session.update(|has| has || is_resumable);
+            self.channel.on_last(Last::Lost);
         }
     }
 }
@@ -67,7 +93,12 @@ impl Links {
     /// Creates the worker's links. Must be called on the worker's thread.
     pub fn start(worker: &Worker) -> Rc<Self> {
         let node = worker.node.clone();
-        let links = Rc::new(Self { node, by_member: RefCell::default(), channels_opened: Cell::new(0) });
+        let links = Rc::new(Self {
+            node,
+            by_member: RefCell::default(),
+            channels_opened: Cell::new(0),
+            position: Cell::new(None),
+        });
         if worker.node.config.snapshot().service_port != 0 {
             tokio::task::spawn_local(links.clone().dial_successors());
         }
@@ -106,8 +137,13 @@ impl Links {
     fn dialed(self: &Rc<Self>, member: NodeId) -> Rc<Dialed> {
         let long_script = *self.node.service.long_script.borrow();
         let dial = || {
-            let dialed =
-                Rc::new(Dialed { link: Link::default(), long_script, is_up: watch::Sender::new(None) });
+            let dialed = Rc::new(Dialed {
+                link: Link::default(),
+                long_script,
+                is_up: watch::Sender::new(None),
+                start: Cell::default(),
+                has_lost_session: Cell::new(false),
+            });
             let links = self.clone();
             let run = dialed.clone();
             tokio::task::spawn_local(async move {
@@ -156,7 +192,7 @@ impl Links {
         }
     }
 
-    async fn run(&self, member: NodeId, Dialed { link, is_up, .. }: &Dialed) {
+    async fn run(&self, member: NodeId, Dialed { link, is_up, start, has_lost_session, .. }: &Dialed) {
         let Some(set) = self.node.replica_set() else { return };
         let connection = match set.dial_server(member, FrameKind::Clients).await {
             Ok(connection) => connection,
@@ -165,6 +201,7 @@ impl Links {
                 return platform::sleep_ms(DIAL_AGAIN_MS).await;
             }
         };
+        start.set(connection.start);
         is_up.send_replace(Some(true));
         let began_ms = platform::monotonic_ms();
         let ended = link.run(&self.node, connection, |message, frame| {
@@ -180,13 +217,36 @@ impl Links {
                     }
                     Last::Close
                 }
+                Kind::Interrupt => Last::Interrupted,
+                Kind::Mark => {
+                    let mark =
+                        Mark::decode(message.body).ok_or("the master has sent a mark that cannot be read")?;
+                    if let Some(channel) = link.channel_of(message).filter(|channel| !channel.has_ended()) {
+                        channel.with_resume_point(|point| point.on_mark(mark, platform::monotonic_ms));
+                    }
+                    return Ok(());
+                }
+                Kind::Positions => {
+                    self.on_positions(link, &body::decode(message.body).map_err(|error| error.to_string())?);
+                    return Ok(());
+                }
+                Kind::Resumed => {
+                    let offset = body::decode(message.body).map_err(|error| error.to_string())?;
+                    if let Some(channel) = link.channel_of(message).filter(|channel| !channel.has_ended()) {
+                        channel.on_resumed(offset)?;
+                    }
+                    return Ok(());
+                }
                 Kind::Ticket => {
                     let ticket = body::decode(message.body).map_err(|error| error.to_string())?;
                     let deliveries = &self.node.deliveries;
-                    match link.channel_of(message) {
+                    match link.channel_of(message).filter(|channel| !channel.has_ended()) {
                         Some(channel) => {
                             deliveries.add_ticket(&channel.client, ticket, Some(channel.received_bytes()))
                         }
+                        // The next master may deliver these elements from a session note. If it does not, the
+                        // ticket expires.
+                        None if has_lost_session.get() => {}
                         None => deliveries.post(Fate::NotReceived, [ticket]),
                     }
                     return Ok(());
@@ -223,7 +283,19 @@ impl Links {
         let (why, clients) = (ended.await, link.channels.borrow().len());
         if clients > 0 {
             let lasted_ms = platform::monotonic_ms() - began_ms;
-            tracing::warn!(%member, why, clients, lasted_ms, "the link to the master has ended: disconnecting the clients that were forwarded over the link");
+            tracing::warn!(%member, why, clients, lasted_ms, "the link to the master has ended: its clients continue on the next master, or are disconnected");
+        }
+    }
+
+    fn on_positions(&self, link: &Link, Positions { common, exceptions }: &Positions) {
+        self.position.set(Some(*common));
+        for channel in link.channels.borrow().values().filter(|channel| !channel.has_ended()) {
+            let exception = exceptions.binary_search_by_key(&channel.number(), |(number, _)| *number);
+            if let Some(position) = exception.map_or(Some(*common), |index| exceptions[index].1) {
+                channel.with_resume_point(|point| point.on_position(position));
+            }
+            // This lets the master free the last replies to an idle client.
+            channel.confirm();
         }
     }
 }

@@ -3,7 +3,7 @@
 //! | what this member sees | new connections | sessions |
 //! |---|---|---|
 //! | another epoch, after a handover | go to the new master | move |
-//! | an election, or a master that does not answer | wait | are closed |
+//! | an election, or a master that does not answer | wait | are resumed on the next master |
 //! | no majority, or no master for a long time | are refused | are closed |
 //! | it stops | are refused | are closed between two commands, outside a transaction |
 
@@ -190,10 +190,10 @@ fn change_target(
             tracing::warn!(why, "service-port is closed");
             return disconnect(node, |of| of <= epoch);
         }
-        (_, ServiceTarget::Waiting) if shard.electing => return disconnect(node, |of| of <= epoch),
-        // Disconnect only the sessions of this epoch. The others wait for the next master, which may still
+        (_, ServiceTarget::Waiting) if shard.electing => return interrupt(node, |of| of <= epoch),
+        // Interrupt only the sessions of this epoch. The others wait for the next master, which may still
         // count as unresponsive if it has just restarted.
-        (_, ServiceTarget::Waiting) => disconnect(node, |of| of == epoch),
+        (_, ServiceTarget::Waiting) => interrupt(node, |of| of == epoch),
         _ if shard.master != node.store.node_id() => arrivals.follow(epoch),
         (ServiceTarget::To(predecessor, _), _)
             if predecessor != shard.master && !sabotage::is_on(Switch::ArrivalsNotAwaited) =>
@@ -205,6 +205,9 @@ fn change_target(
             arrivals.expect_reconnections(platform::monotonic_ms());
             arrivals.open(epoch);
         }
+    }
+    if matches!(target, ServiceTarget::To(..)) {
+        node.deliveries.repeat_confirmations();
     }
     if target == ServiceTarget::To(node.store.node_id(), epoch) {
         platform::spawn_in(opening, dotnet::announce_master(node.clone()));
@@ -226,6 +229,15 @@ fn disconnect(node: &Node, is_over: impl Fn(Epoch) -> bool) {
         .iter()
         .filter(|client| client.service.session_epoch.epoch().is_some_and(&is_over))
         .for_each(|client| client.kill());
+}
+
+/// Ends each session that is bound to the master of an epoch for which `is_over` returns true. The session's
+/// forwarder, which may be this member, then tries to resume the session on the next master.
+fn interrupt(node: &Node, is_over: impl Fn(Epoch) -> bool) {
+    for client in node.clients.all().iter().filter(|client| client.service.session_epoch.interrupt(&is_over))
+    {
+        if client.service.is_forwarded.load(Ordering::Relaxed) { client.wake.send() } else { client.kill() }
+    }
 }
 
 /// Moves sessions to the next master. This applies to the clients that are connected directly to this member,

@@ -3,8 +3,9 @@
 //! The member that holds a client's socket decides where the session runs: locally, or on the master. In the
 //! second case the member forwards the bytes without parsing them. When the master changes, the member
 //! *recalls* the session. The old master sends the outstanding replies, and returns the session together with
-//! the input that has not run yet. If the old master cannot do that, or if an election replaces it, the
-//! connection is closed. A member keeps no copy of forwarded bytes, so no request can run twice.
+//! the input that has not run yet. If the old master fails instead, the session is *interrupted*. The
+//! member then *resumes* the session on the next master, whose log says which requests have run (decision
+//! 0035). If that is not safe, the connection is closed.
 //!
 //! Modules in layer order, lowest first.
 

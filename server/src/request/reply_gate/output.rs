@@ -13,7 +13,10 @@ use holdfast_storage::slots::Pop;
 
 use crate::client::clients::ClientInfo;
 use crate::client::delivery::{Deliveries, Taken};
+use crate::client::forwarding::channel::Channel;
+use crate::client::forwarding::journal::{Journal, Unsent};
 use crate::client::forwarding::messages::Kind;
+use crate::client::forwarding::resumption::Confirmation;
 use crate::client::stream::ToClient;
 use crate::platform::probe::SocketProbe;
 use crate::platform::sabotage::{self, Switch};
@@ -84,6 +87,8 @@ pub struct Output {
     ticket_ends: VecDeque<Position>,
     /// The time of the newest pop whose reply is unsent (wall clock, ms), or 0 if the client was blocked.
     popped_at_ms: u64,
+    /// Set if the client is forwarded, and its session is to survive an election.
+    pub(crate) journal: Option<Box<Journal>>,
     probe: SocketProbe,
 }
 
@@ -95,6 +100,45 @@ impl Output {
 
     fn end(&self) -> Position {
         self.freed.after(self.bytes.len())
+    }
+
+    /// The journal, if there is one, and the unsent output.
+    #[inline]
+    pub(crate) fn journal_and_unsent(&mut self) -> Option<(&mut Journal, Unsent<'_>)> {
+        let journal = self.journal.as_deref_mut()?;
+        Some((
+            journal,
+            Unsent { start: self.sent.0, bytes: &self.bytes[self.sent.bytes_since(self.freed)..] },
+        ))
+    }
+
+    /// Adds a mark behind the present output, if the session has a journal. The replies since the previous
+    /// mark are then released together. A reply that was sent without its mark would end the session in an
+    /// election, because the next master might answer the same request differently.
+    #[inline]
+    pub fn mark(&mut self) {
+        let end = self.end();
+        let Some(journal) = self.journal.as_deref_mut().filter(|journal| journal.wants_mark(end.0)) else {
+            return;
+        };
+        let lsn = self.gates.back().map_or(Lsn::ZERO, |(_, lsn)| *lsn);
+        self.gates.truncate(self.gates.partition_point(|(gate_end, _)| {
+            journal.last_held().is_some_and(|(marked, _)| gate_end.0 <= marked)
+        }));
+        // A read may have extended the gate of the previous mark. That mark must not wait for later writes,
+        // or a steady pipeline would delay it for ever.
+        if let Some((marked, marked_lsn)) = journal.last_held()
+            && self.gates.back().map_or(self.open, |(gate_end, _)| *gate_end).0 < marked
+        {
+            self.gates.push_back((Position(marked), marked_lsn));
+        }
+        self.gates.push_back((end, lsn));
+        journal.hold_mark(end.0, lsn);
+    }
+
+    /// Passes the forwarder's confirmation to the journal.
+    pub fn confirm(&mut self, confirmation: Confirmation) {
+        self.journal.iter_mut().for_each(|journal| journal.confirm(confirmation, self.sent.0));
     }
 
     /// Holds back what was appended to `bytes` since the last call, until the log has reached `lsn`.
@@ -128,6 +172,10 @@ impl Output {
         match taken {
             Taken::Plain(pop) => self.pops.push_back((self.freed.after(start), pop)),
             Taken::InFlight(ticket) => {
+                // The note of a blocked client's pop is already in the log.
+                if let (Some(journal), 1..) = (&mut self.journal, at_ms) {
+                    journal.ticket = Some(ticket.clone());
+                }
                 self.ticket_ends.push_back(self.end());
                 deliveries.add_ticket(client, ticket, None);
             }
@@ -157,6 +205,7 @@ impl Output {
         if is_undone {
             self.discard();
             self.probe.truncated(0);
+            self.journal.iter_mut().for_each(|journal| journal.undo_request(length));
             (self.awaits_member, self.is_blocked) = (false, false);
         }
         is_undone
@@ -254,6 +303,9 @@ impl Output {
             self.open = end;
             self.gates.pop_front();
         }
+        if let (Some(journal), false) = (&mut self.journal, self.is_broken) {
+            journal.committed = reached;
+        }
     }
 
     /// The bytes that may be sent now.
@@ -289,6 +341,22 @@ impl Output {
         self.probe.bytes_sent(self.sent.bytes_since(before));
         self.free_sent();
         self.sent.bytes_since(before)
+    }
+
+    /// As [`Self::send`], for a client that another process forwards.
+    #[inline(never)]
+    fn send_to_forwarder(&mut self, channel: &Channel) -> usize {
+        let held = channel.held_for_probe(self.pops.iter().map(|(start, _)| start.0), self.open.0);
+        self.awaits_member = held > 0;
+        let (mut journal, mut start) = (self.journal.take(), self.sent.0);
+        let count = self.send(0, |bytes| {
+            let count = channel.try_write(&bytes[..bytes.len() - held])?;
+            journal.iter_mut().for_each(|journal| journal.on_sent(start, &bytes[..count]));
+            start += count as u64;
+            Ok(count)
+        });
+        self.journal = journal;
+        count
     }
 
     /// Removes the sent bytes from the buffer once they outnumber the unsent ones. Otherwise the buffer of a
@@ -356,14 +424,10 @@ impl Outlet {
 
     fn send_open(&self, sent_already: usize) -> usize {
         let mut output = self.output.borrow_mut();
-        let held = match &self.stream {
-            ToClient::Socket(_) => 0,
-            ToClient::Forwarded(channel) => {
-                channel.held_for_probe(output.pops.iter().map(|(start, _)| start.0), output.open.0)
-            }
+        let count = match &self.stream {
+            ToClient::Socket(socket) => output.send(sent_already, |bytes| socket.try_write(bytes)),
+            ToClient::Forwarded(channel) => output.send_to_forwarder(channel),
         };
-        output.awaits_member = held > 0;
-        let count = output.send(sent_already, |bytes| self.stream.try_write(&bytes[..bytes.len() - held]));
         self.info.memory.output_buffer_bytes.store(output.pending(), Ordering::Relaxed);
         let sent = output.sent;
         while output.pops.pop_front_if(|(start, _)| *start < sent).is_some() {}
@@ -371,6 +435,13 @@ impl Outlet {
         self.info.traffic.output_bytes.add(count as u64);
         while output.ticket_ends.pop_front_if(|end| *end <= sent).is_some() {
             self.pass_ticket_on();
+        }
+        if let (ToClient::Forwarded(channel), false) = (&self.stream, output.is_broken)
+            && let Some(journal) = &mut output.journal
+        {
+            while let Some(mark) = journal.take_due_mark(sent.0) {
+                mark.encode(|body| channel.send(Kind::Mark, body));
+            }
         }
         count
     }
@@ -414,6 +485,7 @@ impl Outlet {
             deliveries.undo(output.pops.drain(..).map(|(_, pop)| pop));
         }
         output.ticket_ends.clear();
+        output.journal.iter_mut().for_each(|journal| journal.stop());
         output.discard();
     }
 }

@@ -15,6 +15,7 @@ use crate::client::session::Session;
 use crate::node::Node;
 use crate::request::outcome::Stop;
 use crate::request::reply_gate::Output;
+use crate::request::resumable;
 use crate::request::scratch::Turn;
 
 /// A request whose changes are in the log, and whose slots are unlocked.
@@ -60,6 +61,16 @@ impl Run<'_> {
         let waits_for_disk = matches!(self.request.call.handler, Handler::Durable(_)) && data.has_changes();
         let keys_lsn = if data.has_changes() {
             self.stamp_records(&mut data);
+            if self.output.journal.is_some() {
+                let request = (&**self.node, &*self.session, &self.request.call);
+                resumable::log_note(
+                    request,
+                    self.output,
+                    (reply.start, reply.output_bytes_max),
+                    &next,
+                    &mut data,
+                );
+            }
             None
         } else {
             self.lsn_of_read_keys(&mut data)
@@ -95,8 +106,9 @@ impl Run<'_> {
         let call = &self.request.call;
         let (Ok(Next::Blocked), Handler::Blocking(command)) = (next, call.handler) else { return Ok(None) };
         let roles = self.turn.roles.take();
-        BlockedRequest::begin(self.node, self.session, command, call.args, call.key_indexes(), data, roles)
-            .map(Some)
+        let note = resumable::prepare_note(self.session, call, self.output);
+        let request = (*command, call.args, call.key_indexes());
+        BlockedRequest::begin(self.node, self.session, request, data, roles, note).map(Some)
     }
 
     /// Sets the time and the writer of the request's records.

@@ -12,12 +12,14 @@ use super::run::{Request, Run};
 use crate::admin::context::Next;
 use crate::blocking::{self, Served};
 use crate::client::delivery;
+use crate::client::forwarding::resumption::Unresumed;
 use crate::client::key_events::Recorder;
 use crate::client::session::{ReplyMode, Session};
 use crate::node::Node;
 use crate::platform::sabotage::{self, Switch};
 use crate::request::needs::Reads;
 use crate::request::outcome::Stop;
+use crate::request::resumable;
 use crate::request::scratch::Turn;
 
 /// What a handler has produced.
@@ -72,6 +74,9 @@ impl<'r> Run<'r> {
         self.end_delivery(data, is_pop, start, &next);
         if let Err(error @ (CommandError::RunAgain(_) | CommandError::Aborted(_))) = &mut next {
             roll_back(self.node, self.session, data, self.events, error)?;
+        }
+        if resumable::may_have_run(self.session) && !data.has_changes() {
+            check_no_message(self.node, self.session, self.events)?;
         }
         // The pops of blocked clients belong to the same group of records as the push that serves them.
         let served = blocking::serve(data);
@@ -188,6 +193,18 @@ fn roll_back(
     session.published.clear();
     events.inspect(|events| drop(events.take()));
     if is_run_again { Err(Stop::TryAgain) } else { Ok(()) }
+}
+
+/// Ends a resumed session whose script has published a message, but has changed nothing. The script has left
+/// no note on the earlier master either, so that master may have sent the same message.
+#[cold]
+fn check_no_message(node: &Node, session: &mut Session, events: Option<&Recorder>) -> Result<(), Stop> {
+    if session.published.is_empty() {
+        return Ok(());
+    }
+    session.published.clear();
+    events.inspect(|events| drop(events.take()));
+    Err(resumable::refuse_to_repeat(node, session, Unresumed::UnloggedRequest))
 }
 
 /// Whether a request that has run has read data.

@@ -267,6 +267,17 @@ impl LockedSlots<'_> {
         }
     }
 
+    /// Logs an encoded [session note](crate::slots::session_notes) in the same group of records as the
+    /// changes so far. Does nothing if there are no changes.
+    #[inline]
+    pub fn note_session(&mut self, key: &[u8]) {
+        let mut records = self.scratch.records.iter().take(self.held.len());
+        if let Some(position) = records.position(|records| !records.is_empty()) {
+            let note = crate::slots::writers::note(key);
+            self.scratch.record(self.log, (position, DatabaseId::SYSTEM), &note, note.bytes_max());
+        }
+    }
+
     /// Returns a fencing token greater than any that a master of any shard has issued for the slot of `key`
     /// ([`holdfast_ids::TokenBase`]). The token is derived from the sequence number of the slot's next
     /// record, which the caller has to write. That record has to be durable before a client sees the token.

@@ -16,6 +16,7 @@ use crate::mutation::{Bin, DeleteReason, ListEnd, Mutation, SmallList};
 use crate::mutations_of;
 use crate::slots::in_flight::{self, Ticket};
 use crate::slots::pops::{ListMoment, Pop, read_entry};
+use crate::slots::session_notes::SessionNote;
 use crate::types::ValueRef;
 use crate::types::key_hash::hash_of;
 
@@ -121,7 +122,15 @@ impl LockedSlots<'_> {
         let key = self.held[position].slot.add_watcher(database).popped.enter(database, key);
         key.expiry_ms.store(expiry_ms, Relaxed);
         let made_in = self.circumstances(database);
-        Some(Pop { number: key.next_number(), key, end, made_in, bytes: Vec::new(), taken: None })
+        Some(Pop {
+            number: key.next_number(),
+            key,
+            end,
+            made_in,
+            bytes: Vec::new(),
+            taken: None,
+            noted_for: None,
+        })
     }
 
     /// Captures the current state of the list `key` in the selected database, for a later comparison.
@@ -149,6 +158,16 @@ impl LockedSlots<'_> {
     /// Puts the elements of a pop back, unless the pop can no longer be undone. Returns the number of
     /// elements that were put back. Selects the pop's database.
     pub fn undo(&mut self, pop: &Pop) -> Result<usize, Refusal> {
+        let undone = self.put_pop_back(pop);
+        if let (Some(session), false) = (pop.noted_for, undone == Ok(0)) {
+            let mut key = Vec::new();
+            SessionNote::of_undone_pop(session).encode(&mut key);
+            self.note_session(&key);
+        }
+        undone
+    }
+
+    fn put_pop_back(&mut self, pop: &Pop) -> Result<usize, Refusal> {
         let key = pop.key();
         let expiry_ms = pop.key.expiry_ms.load(Relaxed);
         if pop.key.is_gone.load(Relaxed) || pop.made_in != self.circumstances(pop.key.database) {
