@@ -23,10 +23,11 @@ const OPTIONS: [&str; 8] = [
     "0",
 ];
 
-/// A replica set whose master is member 0, and whose next master will be `successor`.
-fn with_successor(name: &str, successor: usize) -> ReplicaSet {
-    let mut set = ReplicaSet::stopped(SUITE, name, 3, &OPTIONS);
-    set.nodes[3 - successor].add_options(&["--cluster-replica-no-failover", "yes"]);
+/// A replica set whose master is member 0, and whose next master will be member 1. Member 3 is a witness.
+fn with_successor(name: &str) -> ReplicaSet {
+    let mut set = ReplicaSet::stopped(SUITE, name, 4, &OPTIONS);
+    set.nodes[2].add_options(&["--cluster-replica-no-failover", "yes"]);
+    set.nodes[3].add_options(&["--witness", "yes"]);
     set.restart_all();
     set.form();
     set
@@ -73,17 +74,20 @@ impl Forwarded {
 fn fail_over(set: &mut ReplicaSet) {
     set.wait_until("member 1 to have the log", TIMEOUT, || {
         let [end, copied] =
-            [0, 1].map(|member| info_number(set.nodes[member].address(), "wal_written_lsn").unwrap());
+            [0, 1].map(|member| info_number(set.nodes[member].address(), "log_written_lsn").unwrap());
         (copied < end).then(|| format!("{copied} of {end}"))
     });
     set.kill9(0);
     set.resume(2);
 }
 
-fn requests_run_once(name: &str, successor: usize) {
-    let mut set = with_successor(name, successor);
-    let mut other =
-        Forwarded::at(&set, 1, &[("RPUSH guarded a b", "2"), ("ACL SETUSER app on >word ~* +@all", "OK")]);
+fn requests_run_once(name: &str, forwarder: usize) {
+    let mut set = with_successor(name);
+    let mut other = Forwarded::at(
+        &set,
+        forwarder,
+        &[("RPUSH guarded a b", "2"), ("ACL SETUSER app on >word ~* +@all", "OK")],
+    );
     let failing = "EVAL \"redis.call('incr','script') return redis.call('nothing')\" 0";
     let script = other.client.call(&["SCRIPT", "LOAD", "return 0"]).text();
     // Each case has the requests before the election, the unanswered ones with their replies, and later ones.
@@ -117,10 +121,11 @@ fn requests_run_once(name: &str, successor: usize) {
             &[("EVALSHA bc70ae583496ef68242126e5f723b4224435af02 0", "7")],
         ),
     ];
-    let mut clients = cases.map(|(before, ..)| Forwarded::at(&set, 1, before));
-    let mut queues = Forwarded::at(&set, 1, &[("SELECT 3", "OK"), ("MULTI", "OK"), ("INCR q", "QUEUED")]);
-    let mut watches = Forwarded::at(&set, 1, &[("WATCH watched", "OK")]);
-    let [mut served, mut waiting, mut silent] = [(); 3].map(|()| Forwarded::at(&set, 1, &[]));
+    let mut clients = cases.map(|(before, ..)| Forwarded::at(&set, forwarder, before));
+    let mut queues =
+        Forwarded::at(&set, forwarder, &[("SELECT 3", "OK"), ("MULTI", "OK"), ("INCR q", "QUEUED")]);
+    let mut watches = Forwarded::at(&set, forwarder, &[("WATCH watched", "OK")]);
+    let [mut served, mut waiting, mut silent] = [(); 3].map(|()| Forwarded::at(&set, forwarder, &[]));
     send(&mut served.client, "BRPOP jobs 0");
     send(&mut waiting.client, "BRPOP later 0");
     wait_for_blocked(&set, 0, 2);
@@ -151,7 +156,7 @@ fn requests_run_once(name: &str, successor: usize) {
     waiting.expect(&["later job"]);
     await_reply(&mut other.client, "HF.INFLIGHT guarded", "");
     dialogue(&mut other.client, &[("LLEN guarded", "0")]);
-    assert_eq!(info_number(set.nodes[successor].address(), "unresumed_sessions").unwrap(), 0);
+    assert_eq!(info_number(set.nodes[1].address(), "unresumed_sessions").unwrap(), 0);
 }
 
 #[test]
@@ -161,24 +166,24 @@ fn unanswered_requests_run_once_when_their_forwarder_becomes_master() {
 
 #[test]
 fn unanswered_requests_run_once_when_a_third_member_becomes_master() {
-    requests_run_once("resumed-there", 2);
+    requests_run_once("resumed-there", 3);
 }
 
 #[test]
 fn a_connection_is_closed_if_a_request_might_take_effect_twice_or_its_reply_is_unknown() {
-    let mut set = with_successor("unresumed", 2);
+    let mut set = with_successor("unresumed");
     let setup = [("SETRANGE long 70000 x", "70001"), ("ACL SETUSER app on >word ~* +@all", "OK")];
-    let mut subscriber = Forwarded::at(&set, 1, &setup);
+    let mut subscriber = Forwarded::at(&set, 3, &setup);
     dialogue(&mut subscriber.client, &[("SUBSCRIBE news", "subscribe")]);
     // Each pipeline begins with a write, so that its later replies are held back.
     let cases: [&[&str]; 5] = [
         &["INCR a", "PUBLISH other message"],
-        &["INCR b", "EVAL return(redis.call('publish','other','m')) 0"],
+        &["INCR b", "EVAL \"return redis.call('publish', 'other', 'm')\" 0"],
         &["INCR c", "MULTI", "CLIENT KILL ID 1", "EXEC"],
         &["INCR d", "GETDEL long"],
         &["AUTH app word", "INCR e"],
     ];
-    let mut clients = cases.map(|_| Forwarded::at(&set, 1, &[]));
+    let mut clients = cases.map(|_| Forwarded::at(&set, 3, &[]));
     set.pause(2);
     for (client, commands) in clients.iter_mut().zip(cases) {
         client.run_unanswered(&set, 0, &[commands, &["ECHO last"]].concat(), "cmd=echo ");
@@ -192,7 +197,7 @@ fn a_connection_is_closed_if_a_request_might_take_effect_twice_or_its_reply_is_u
         assert_closed(&mut client);
     }
     dialogue(&mut set.service_client(1), &[("MGET a b c d e", "1 1 1 1 1")]);
-    assert_eq!(info_number(set.nodes[2].address(), "unresumed_sessions").unwrap(), 5);
+    assert_eq!(info_number(set.nodes[1].address(), "unresumed_sessions").unwrap(), 5);
 }
 
 #[test]
