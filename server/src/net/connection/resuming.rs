@@ -184,6 +184,13 @@ async fn recover(
     id: SessionId,
     resumption: &Resumption,
 ) -> Result<(Recovered, ReplyPoint, Vec<(u64, Vec<u8>)>), Obstacle> {
+    loop {
+        let changed = node.service.arrivals.changed();
+        if node.service.arrivals.is_open(epoch) {
+            break;
+        }
+        changed.await;
+    }
     // The first session does the work for all, and the others wait here.
     let mut guard = node.service.note_index.lock().await;
     let positions = node.store.log().positions();
