@@ -27,6 +27,7 @@ use holdfast_test_support::long_run::setting;
 const RANDOM_FAULTS: &str = "random-faults";
 const REPLICA_SET_FAULTS: &str = "replica-set-faults";
 const VOCABULARY: &str = "SetVocabulary-all-rules-kept";
+const ELECTIONS: &str = "SetElections-all-rules-kept";
 const FORKS: &str = "SetFork-all-rules-kept";
 const REGIONS: &str = "TwoRegions-all-rules-kept";
 /// The first seed of an ordinary run, and its number of seeds.
@@ -91,7 +92,7 @@ fn run_one_seed() {
         REPLICA_SET_FAULTS if seed.is_multiple_of(2) => Some(Layout::TwoCopiesAndWitness),
         REPLICA_SET_FAULTS => Some(Layout::ThreeCopies),
         _ if let Some(combination) = Combination::named(scenario) => Some(combination.layout),
-        _ => scripted(scenario.split_once('-')?.0).map(ScriptedScenario::layout),
+        _ => scripted(scenario.split_once('-')?.0).map(|scripted| scripted.layout(seed)),
     };
     run_in_this_process(layout, |scenario, simulation| match scenario {
         RANDOM_FAULTS => simulation.random_faults().map(|report| format!("{report:?}")),
@@ -127,6 +128,12 @@ fn a_replica_set_is_one_strictly_serializable_redis_under_faults() {
 #[test]
 fn the_whole_vocabulary_is_answered_as_by_a_lone_node_under_faults() {
     run_seeds_of(VOCABULARY, "the_whole_vocabulary", REPLICA_SET_SEEDS, |_| Vec::new());
+}
+
+#[test]
+fn sessions_survive_elections_and_each_request_runs_once() {
+    // Four consecutive seeds lose a master in every way.
+    run_seeds_of(ELECTIONS, "sessions_survive", 6, Coverage::missing_in_elections);
 }
 
 #[test]
@@ -285,7 +292,9 @@ fn every_scenario_passes_while_all_rules_are_kept() {
     let kept: Vec<(ScriptedScenario, u64)> = SCRIPTED_SCENARIOS
         .into_iter()
         // These have tests of their own, which begin with the same seeds.
-        .filter(|scripted| ![VOCABULARY, FORKS, REGIONS].contains(&&*format!("{scripted:?}-all-rules-kept")))
+        .filter(|scripted| {
+            ![VOCABULARY, ELECTIONS, FORKS, REGIONS].contains(&&*format!("{scripted:?}-all-rules-kept"))
+        })
         .flat_map(|scripted| (first..first + KEPT_SEEDS).map(move |seed| (scripted, seed)))
         .collect();
     let wrong = run_in_parallel(&kept, |(scripted, seed)| {

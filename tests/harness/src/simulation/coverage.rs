@@ -112,6 +112,9 @@ const IN_REPLICA_SETS: [&str; 11] = [
     "jobs-handed-out",
 ];
 
+/// The counts that must be non-zero over all runs in which sessions survive elections.
+const IN_ELECTIONS: [&str; 3] = ["known-replies", "resumed-sessions", "closed-two-masters"];
+
 /// Counts by name.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Coverage(BTreeMap<String, u64>);
@@ -153,6 +156,11 @@ impl Coverage {
     /// As [`Self::missing`], for runs of replica sets.
     pub fn missing_in_replica_sets(&self) -> Vec<&'static str> {
         self.missing_of(&IN_REPLICA_SETS)
+    }
+
+    /// As [`Self::missing`], for runs in which sessions survive elections.
+    pub fn missing_in_elections(&self) -> Vec<&'static str> {
+        self.missing_of(&IN_ELECTIONS)
     }
 
     /// Those of these counts that are zero.

@@ -50,11 +50,13 @@ pub enum Finding {
     Transactions,
     /// A request that was sent once has run twice.
     RanTwice,
+    /// A client got another reply than a request has when it runs once, in its place.
+    WrongReply,
     /// A request has run and got no answer, although no member has crashed.
     Unanswered,
     /// A client of a replica set got an error that a lone Redis would not give.
     ErrorReply,
-    /// A connection was closed by a handover, or fell silent without a fault.
+    /// A connection was closed or fell silent, although its session should have survived.
     Closed,
     /// A connection has lost its database, name, open transaction or blocked command.
     Session,
@@ -111,6 +113,7 @@ impl Finding {
             Self::Archive => "the archive",
             Self::Transactions => "transactions over several lists",
             Self::RanTwice => "a request ran twice",
+            Self::WrongReply => "a reply is wrong",
             Self::Unanswered => "a request ran without an answer",
             Self::ErrorReply => "a plain client got an error",
             Self::Closed => "a connection has ended",

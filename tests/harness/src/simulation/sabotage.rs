@@ -37,7 +37,7 @@ impl Sabotage {
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
 /// simulation of storage, and [`Switch::DeltaLeftOut`] only in `replication/raft/tests/simulated_sync.rs`:
 /// this cluster is too small for it. Those that need real threads are in `tests/integration/atomicity.rs`.
-pub const ALL: [Sabotage; 67] = [
+pub const ALL: [Sabotage; 69] = [
     broken(Switch::AckBeforeReplica, ScriptedScenario::IsolatedMaster, 3, Finding::Acknowledged),
     broken(Switch::ShrinkBeforeCommit, ScriptedScenario::IsolatedMaster, 24, Finding::Acknowledged)
         .last_seen_at(5),
@@ -119,6 +119,8 @@ pub const ALL: [Sabotage; 67] = [
     broken(Switch::SearchesNotGated, ScriptedScenario::SetFailovers, 64, Finding::Search).last_seen_at(16),
     broken(Switch::UnbuiltIndexSearched, ScriptedScenario::SetHandovers, 12, Finding::Search),
     broken(Switch::PopsNotKeptInFlight, ScriptedScenario::SetFailovers, 6, Finding::Jobs),
+    broken(Switch::SessionNotesLeftOut, ScriptedScenario::SetElections, 6, Finding::RanTwice),
+    broken(Switch::NotedReadsRunAgain, ScriptedScenario::SetElections, 6, Finding::WrongReply),
     broken(Switch::LastReplicaDropped, ScriptedScenario::BothReplicasPaused, 6, Finding::OneCopy),
     broken(Switch::WritersNotSlowed, ScriptedScenario::BulkOverSlowLink, 2, Finding::Backlog),
     broken(Switch::MinimumOnlyAtAdmission, ScriptedScenario::OnlyReplicaPaused, 2, Finding::OneCopy),

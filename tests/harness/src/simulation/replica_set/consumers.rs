@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::super::findings::Finding;
-use super::plain_client::{PlainClient, Trouble};
+use super::plain_client::{Clients, PlainClient, Trouble};
 use crate::client::{Reply, encode};
 
 /// The database of both lists.
@@ -21,7 +21,8 @@ pub(super) const LISTS: [&str; 2] = [GUARDED, "plain"];
 pub(super) struct Consumers {
     sent: RefCell<u64>,
     acknowledged: RefCell<BTreeSet<String>>,
-    received: RefCell<Vec<String>>,
+    /// The jobs that each connection got, by its name.
+    received: RefCell<BTreeMap<String, Vec<String>>>,
 }
 
 impl Consumers {
@@ -42,6 +43,7 @@ impl Consumers {
     /// Takes jobs until the run is over.
     pub(super) async fn consume(self: Rc<Self>, mut client: PlainClient) {
         while client.connect().await {
+            self.received.borrow_mut().insert(client.name.clone(), Vec::new());
             while client.send(&encode(&["BRPOP", LISTS[0], LISTS[1], "1"])).await.is_ok() {
                 if client.all.trouble == Trouble::Faults && client.rng.u8(..50) == 0 {
                     // The consumer dies before it reads the reply.
@@ -49,7 +51,12 @@ impl Consumers {
                     break;
                 }
                 match client.read(Duration::from_secs(1)).await {
-                    Ok(Reply::Array(reply)) => self.received.borrow_mut().push(reply[1].text()),
+                    Ok(Reply::Array(reply)) => self
+                        .received
+                        .borrow_mut()
+                        .entry(client.name.clone())
+                        .or_default()
+                        .push(reply[1].text()),
                     Ok(_) => {}
                     Err(_) => break,
                 }
@@ -66,20 +73,25 @@ impl Consumers {
     pub(super) fn judge(
         &self,
         lists: &BTreeMap<String, Vec<String>>,
-        trouble: Trouble,
+        clients: &Clients,
     ) -> Result<u64, String> {
         let (received, mut found) = (self.received.borrow(), BTreeSet::new());
-        // A crash may repeat a guarded job and lose a plain one. Nothing else may do either.
-        let is_excused = |job: &str, list| trouble == Trouble::Faults && job.starts_with(list);
-        for job in received.iter().chain(lists.values().flatten()) {
-            if !found.insert(job) && !is_excused(job, LISTS[0]) {
+        // A closed connection may repeat its guarded jobs, and lose one plain job. Nothing else may do either.
+        let closed = Vec::from_iter(received.iter().filter(|(name, _)| clients.may_lack_a_reply(name)));
+        let may_repeat = |job: &String| {
+            job.starts_with(GUARDED)
+                && (clients.trouble == Trouble::Faults || closed.iter().any(|(_, jobs)| jobs.contains(job)))
+        };
+        for job in received.values().chain(lists.values()).flatten() {
+            if !found.insert(job) && !may_repeat(job) {
                 return Err(format!("{}: {job} is delivered twice", Finding::Jobs));
             }
         }
-        match self.acknowledged.borrow().iter().find(|job| !found.contains(job) && !is_excused(job, LISTS[1]))
-        {
-            Some(job) => Err(format!("{}: {job} is lost", Finding::Jobs)),
-            None => Ok(received.len() as u64),
+        let acknowledged = self.acknowledged.borrow();
+        let lost = Vec::from_iter(acknowledged.iter().filter(|job| !found.contains(job)));
+        if lost.len() > closed.len() || lost.iter().any(|job| job.starts_with(GUARDED)) {
+            return Err(format!("{}: {lost:?} are lost", Finding::Jobs));
         }
+        Ok(received.values().map(|jobs| jobs.len() as u64).sum())
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::super::findings::Finding;
-use super::plain_client::{Closed, PlainClient, Trouble};
+use super::plain_client::{Clients, Closed, PlainClient, Trouble};
 use crate::client::{Reply, encode};
 
 /// The database of all these lists.
@@ -85,7 +85,7 @@ impl Jobs {
     pub(super) fn judge(
         &self,
         lists: &BTreeMap<String, Vec<String>>,
-        trouble: Trouble,
+        clients: &Clients,
     ) -> Result<u64, String> {
         let mut found = BTreeSet::new();
         if let Some(job) = lists.values().flatten().find(|job| !found.insert(*job)) {
@@ -94,7 +94,7 @@ impl Jobs {
         for (job, is_acknowledged) in self.sent.borrow().iter() {
             match (is_acknowledged, found.contains(job)) {
                 (true, false) => return Err(format!("{}: {job} is lost", Finding::Jobs)),
-                (false, true) if trouble != Trouble::Faults => {
+                (false, true) if !clients.trouble.has_unknown_outcomes() => {
                     return Err(format!("{}: RPUSH of {job}", Finding::Unanswered));
                 }
                 _ => {}
@@ -105,7 +105,7 @@ impl Jobs {
             let finding = match moved.strip_prefix(&got[..]) {
                 Some([]) => continue,
                 // Only the last request of a connection can be without an answer.
-                Some([_]) if trouble == Trouble::Faults => continue,
+                Some([_]) if clients.may_lack_a_reply(worker) => continue,
                 Some([_]) => Finding::Unanswered,
                 _ if moved.len() > got.len() => Finding::RanTwice,
                 _ => Finding::Jobs,

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::super::findings::Finding;
+use super::excuses::Excuse;
 use super::plain_client::{Closed, PlainClient, Trouble};
 use crate::client::encode;
 
@@ -46,6 +47,7 @@ impl Messages {
     /// Publishes on a channel until the run is over.
     pub(super) async fn publish(self: Rc<Self>, mut client: PlainClient, channel: usize) {
         while client.connect().await {
+            client.set_excuse(Some(Excuse::UnloggedRequest));
             while client.goes_on() {
                 let number = self.sent.borrow()[channel].len();
                 self.sent.borrow_mut()[channel].push(false);
@@ -65,6 +67,7 @@ impl Messages {
     }
 
     async fn use_connection(&self, client: &mut PlainClient) -> Result<(), Closed> {
+        client.set_excuse(Some(Excuse::Subscriber));
         for (channel, (_, command, name)) in CHANNELS.into_iter().enumerate() {
             client.send(&encode(&[command, name])).await?;
             self.read_until(client, &command.to_lowercase()).await?;

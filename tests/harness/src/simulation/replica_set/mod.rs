@@ -1,9 +1,13 @@
 //! A replica set, and clients that treat it as a single Redis server. Modules in layer order, lowest first.
 
+/// The reasons for which a connection may be closed in an election.
+mod excuses;
 /// A client that knows nothing of clusters, and what it may expect.
 mod plain_client;
 /// Commands, transactions and scripts over several slots and databases.
 mod transactions;
+/// A client that knows each of its replies in advance.
+mod counters;
 /// Workers that wait for jobs.
 mod jobs;
 /// Consumers that take jobs with BRPOP.
@@ -14,6 +18,8 @@ mod messages;
 mod keyless;
 /// A writer of documents, and readers that search them.
 mod searches;
+/// Masters are lost while sessions must survive.
+mod elections;
 /// Whole runs: with random faults, and directed ones.
 mod runs;
 /// All that a client can read.

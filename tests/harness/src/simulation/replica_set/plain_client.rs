@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::super::connection::Connection;
 use super::super::findings::Finding;
 use super::super::trace::note;
+use super::excuses::{Activity, Excuse, Excuses};
 use crate::client::{Reply, encode};
 
 /// The errors of a master whose disk is full or has failed. A lone Redis has them, too.
@@ -26,8 +27,17 @@ pub(super) enum Trouble {
     Handovers,
     /// Members also shut down cleanly: a request whose connection is closed has not run.
     Stops,
+    /// Masters are lost, but a majority stays: a connection is closed only with an [`Excuse`].
+    Elections,
     /// Any fault: a request without an answer may have run.
     Faults,
+}
+
+impl Trouble {
+    /// Whether a request can have run although its connection was closed before the reply.
+    pub(super) fn has_unknown_outcomes(self) -> bool {
+        matches!(self, Self::Elections | Self::Faults)
+    }
 }
 
 /// What all clients of a run share.
@@ -45,6 +55,15 @@ pub(super) struct Clients {
     pub(super) running: Cell<usize>,
     /// What clients have seen that they must not see.
     pub(super) findings: RefCell<Vec<String>>,
+    /// Which connections may be closed under [`Trouble::Elections`].
+    pub(super) excuses: Excuses,
+}
+
+impl Clients {
+    /// Whether the last request of the connection with this name may have run without a reply.
+    pub(super) fn may_lack_a_reply(&self, connection: &str) -> bool {
+        self.trouble == Trouble::Faults || self.excuses.closed.borrow().contains_key(connection)
+    }
 }
 
 /// The connection has ended, or the client has given it up.
@@ -64,6 +83,13 @@ pub(super) struct PlainClient {
     attempts: usize,
     is_brief: bool,
     connection: Option<Connection>,
+    activity: Activity,
+    /// Whether the client has read a reply since it last sent a request.
+    has_read: bool,
+}
+
+fn now() -> Duration {
+    turmoil::sim_elapsed().expect("clients run on simulated hosts")
 }
 
 impl Drop for PlainClient {
@@ -86,6 +112,8 @@ impl PlainClient {
             attempts: 0,
             is_brief: false,
             connection: None,
+            activity: Activity::default(),
+            has_read: false,
         }
     }
 
@@ -93,6 +121,11 @@ impl PlainClient {
     pub(super) fn brief(mut self) -> Self {
         self.is_brief = true;
         self
+    }
+
+    /// Sets the excuse that the client's next requests give for closing its connection.
+    pub(super) fn set_excuse(&mut self, excuse: Option<Excuse>) {
+        self.activity.excuse = excuse;
     }
 
     /// Whether the client is to send another request on its present connection.
@@ -116,6 +149,8 @@ impl PlainClient {
             let member = (self.first_member + self.attempts) % self.all.addresses.len();
             self.attempts += 1;
             self.name = format!("{}.{}", self.role, self.attempts);
+            self.activity = Activity { member, asked_at: now(), ..Activity::default() };
+            self.has_read = false;
             self.connection = Connection::open(self.all.addresses[member], self.all.timeout).await.ok();
             if self.connection.is_some() && self.begin_session().await.is_ok() {
                 note(format_args!("client {} is connected to n{member}", self.name));
@@ -143,6 +178,14 @@ impl PlainClient {
         match self.all.trouble {
             Trouble::Handovers => self.find(Finding::Closed, error),
             Trouble::Stops if is_silent => self.find(Finding::Closed, error),
+            Trouble::Elections => match self.all.excuses.excuse(&self.name, self.activity) {
+                // Only a member that has a fault may leave its clients waiting.
+                Some(excuse) if !is_silent || excuse == Excuse::OwnMember => {
+                    note(format_args!("client {} has lost its connection: {excuse:?}", self.name));
+                    Closed
+                }
+                _ => self.find(Finding::Closed, format!("{error}, {:?}", self.activity)),
+            },
             Trouble::Stops | Trouble::Faults => {
                 note(format_args!("client {} has lost its connection: {error}", self.name));
                 Closed
@@ -167,6 +210,9 @@ impl PlainClient {
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Result<(), Closed> {
+        if std::mem::take(&mut self.has_read) {
+            (self.activity.asked_at, self.activity.is_blocking) = (now(), false);
+        }
         let sent = self.connection.as_mut().ok_or(Closed)?.send(bytes).await;
         sent.map_err(|error| self.on_closed(&error))
     }
@@ -174,6 +220,7 @@ impl PlainClient {
     /// Reads the next reply. `blocked` is added to the usual timeout. After an error the client gives its
     /// connection up.
     pub(super) async fn read(&mut self, blocked: Duration) -> Result<Reply, Closed> {
+        (self.has_read, self.activity.is_blocking) = (true, !blocked.is_zero());
         let read = self.connection.as_mut().ok_or(Closed)?.read_within(self.all.timeout + blocked).await;
         match read.map_err(|error| self.on_closed(&error))? {
             Reply::Error(text) => Err(self.on_error(&text)),

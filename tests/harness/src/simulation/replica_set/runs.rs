@@ -19,6 +19,8 @@ use super::super::run::Simulation;
 use super::super::scenario::Report;
 use super::super::trace::note;
 use super::consumers::{self, Consumers};
+use super::counters::{self, Lengths};
+use super::excuses::Excuses;
 use super::jobs::{self, Jobs};
 use super::keyless::{self, Versions};
 use super::messages::{CHANNELS, Messages};
@@ -35,6 +37,8 @@ const SLOW_ROUNDS: usize = 2;
 const HANDOVERS: usize = 6;
 /// How long a client waits for a reply. It is longer than a failover, so that held requests are answered.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// The same if sessions must survive elections. It is longer than two failovers.
+const PATIENT_TIMEOUT: Duration = Duration::from_secs(12);
 /// The longest pause between two requests of a client: in a scenario, and in a longer run with random faults.
 const SHORT_PAUSE: Duration = Duration::from_millis(20);
 const LONG_PAUSE: Duration = Duration::from_millis(100);
@@ -48,6 +52,8 @@ struct PlainLoad {
     messages: Rc<Messages>,
     versions: Rc<Versions>,
     searches: Rc<Searches>,
+    /// The number of replies that clients knew in advance.
+    known_replies: Rc<Cell<u64>>,
 }
 
 impl PlainLoad {
@@ -90,6 +96,10 @@ impl Simulation {
         &mut self,
         scripted: ScriptedScenario,
     ) -> Result<String, String> {
+        if scripted == ScriptedScenario::SetElections {
+            // Otherwise a new master may have deleted the log of the last second, and could resume no session.
+            self.nodes.iter().for_each(|node| node.add_option("wal-retain-size", "32mb"));
+        }
         self.begin();
         match scripted {
             ScriptedScenario::SetVocabulary => return self.converse_under_faults(),
@@ -100,6 +110,7 @@ impl Simulation {
         let trouble = match scripted {
             ScriptedScenario::SetHandovers | ScriptedScenario::SetHandoversWithWitness => Trouble::Handovers,
             ScriptedScenario::SetUpgrade => Trouble::Stops,
+            ScriptedScenario::SetElections => Trouble::Elections,
             _ => Trouble::Faults,
         };
         if self.seed.is_multiple_of(2) {
@@ -113,6 +124,7 @@ impl Simulation {
         match trouble {
             Trouble::Handovers => (0..HANDOVERS).try_for_each(|_| self.hand_over_to_a_replica())?,
             Trouble::Stops => (0..self.nodes.len()).try_for_each(|node| self.stop_and_start(node))?,
+            Trouble::Elections => self.lose_masters_under_sessions(&load.clients.excuses)?,
             Trouble::Faults if scripted == ScriptedScenario::SetInterruptedLinks => self.interrupt_links()?,
             Trouble::Faults if scripted == ScriptedScenario::SetLostDisks => self.lose_disks()?,
             Trouble::Faults => self.lose_masters(&load.versions)?,
@@ -191,17 +203,20 @@ impl Simulation {
 
     /// Starts clients of every kind at every member.
     fn start_plain_load(&mut self, trouble: Trouble, pause: Duration) -> PlainLoad {
+        let timeout = if trouble == Trouble::Elections { PATIENT_TIMEOUT } else { TIMEOUT };
         let clients = Rc::new(Clients {
             addresses: self.service_addresses(),
             trouble,
-            timeout: TIMEOUT + 2 * self.conditions.sync,
+            timeout: timeout + 2 * self.conditions.sync,
             pause,
             is_over: Cell::new(false),
             running: Cell::new(0),
             findings: RefCell::default(),
+            excuses: Excuses::default(),
         });
-        let (transactions, jobs, consumers, messages, versions, searches) = Default::default();
-        let load = PlainLoad { clients, transactions, jobs, consumers, messages, versions, searches };
+        let (transactions, jobs, consumers, messages, versions, searches, known_replies) = Default::default();
+        let load =
+            PlainLoad { clients, transactions, jobs, consumers, messages, versions, searches, known_replies };
         self.watched = KEYS.iter().map(|key| SlotId::from_key(key.as_bytes())).collect();
         let (mut rng, members) = (self.rng.fork(), self.nodes.len());
         let first = rng.usize(..members);
@@ -222,11 +237,24 @@ impl Simulation {
                 load.consumers.clone().consume(client("consumer", number, consumers::DATABASE)),
             );
             self.start_client(number, load.messages.clone().listen(client("subscriber", number, 0)));
-            self.start_client(number, load.searches.clone().read(client("searcher", number, 0)));
         }
-        for number in 0..2 * members {
-            let reader = client("reader", number, keyless::DATABASE);
-            self.start_client(number, load.versions.clone().read(reader));
+        if trouble == Trouble::Elections {
+            for number in 0..3 * members {
+                let lengths = if number < members { Lengths::Any } else { Lengths::Short };
+                let counter = client("counter", number, counters::DATABASES[0]);
+                self.start_client(number, counters::count(counter, lengths, load.known_replies.clone()));
+            }
+        } else {
+            // These readers send requests while earlier ones are unanswered, which `Excuses` cannot judge.
+            for number in 0..2 * members {
+                let reader = client("reader", number, keyless::DATABASE);
+                self.start_client(number, load.versions.clone().read(reader));
+            }
+            for number in 0..members {
+                self.start_client(number, load.searches.clone().read(client("searcher", number, 0)));
+            }
+            self.start_client(1, load.versions.clone().write(client("versions", first + 1, 0)));
+            self.start_client(2, load.searches.clone().write(client("documents", first + 2, 0)));
         }
         // These clients connect and disconnect all the time, also in the middle of a handover.
         let writer = client("brief-writer", first, 0).brief();
@@ -239,8 +267,6 @@ impl Simulation {
             let publisher = client("publisher", first + channel, 0);
             self.start_client(channel, load.messages.clone().publish(publisher, channel));
         }
-        self.start_client(1, load.versions.clone().write(client("versions", first + 1, 0)));
-        self.start_client(2, load.searches.clone().write(client("documents", first + 2, 0)));
         self.start_client(0, load.jobs.clone().produce(client("producer", first, jobs::DATABASE)));
         self.start_client(
             2,
@@ -316,13 +342,15 @@ impl Simulation {
                 "transactions",
                 load.transactions.judge(&lists, trouble).map(|()| load.transactions.committed()),
             ),
-            ("jobs-handed-out", load.jobs.judge(&job_lists, trouble)),
-            ("jobs-handed-out", load.consumers.judge(&queues, trouble)),
+            ("jobs-handed-out", load.jobs.judge(&job_lists, &load.clients)),
+            ("jobs-handed-out", load.consumers.judge(&queues, &load.clients)),
             ("messages-heard", load.messages.judge(trouble)),
         ];
         // On a slow network the faults of one run may interrupt every write of a version.
         self.coverage.add("keyless-reads", load.versions.checked.get());
         self.coverage.add("searches", load.searches.checked.get());
+        self.coverage.add("known-replies", load.known_replies.get());
+        load.clients.excuses.closed.borrow().values().for_each(|excuse| self.coverage.add(excuse.name(), 1));
         let mut failures = Vec::new();
         for (name, verdict) in verdicts {
             note(format_args!("CHECK {name}: {verdict:?}"));

@@ -64,7 +64,7 @@ impl Transactions {
             _ => format!("{}: {anomaly}", Finding::Transactions),
         };
         check_transactions(&history, lists).map_err(|anomaly| describe(&history, anomaly))?;
-        if trouble != Trouble::Faults {
+        if !trouble.has_unknown_outcomes() {
             let unanswered = history.iter_mut().filter(|it| it.ending == Ending::Unknown);
             unanswered.for_each(|it| it.ending = Ending::Refused);
             if let Err(Anomaly::Stray(value)) = check_transactions(&history, lists) {

@@ -141,6 +141,9 @@ pub enum ScriptedScenario {
     /// The master of a replica set with a witness is cut off from the other members. Later its successors are
     /// paused and killed.
     SetFailovers,
+    /// The masters of a replica set crash, fall silent, and fail in handovers. The sessions on the other
+    /// members survive.
+    SetElections,
     /// The master of a replica set is cut off from the other members for a moment, which is too short for a
     /// failover. Connections that lost data stay silent afterwards, and neither end gets an error.
     SetInterruptedLinks,
@@ -167,7 +170,7 @@ pub enum ScriptedScenario {
 }
 
 /// All scenarios.
-pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 54] = [
+pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 55] = [
     ScriptedScenario::IsolatedMaster,
     ScriptedScenario::PatientClients,
     ScriptedScenario::LoneMaster,
@@ -211,6 +214,7 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 54] = [
     ScriptedScenario::SetHandoversWithWitness,
     ScriptedScenario::SetUpgrade,
     ScriptedScenario::SetFailovers,
+    ScriptedScenario::SetElections,
     ScriptedScenario::SetInterruptedLinks,
     ScriptedScenario::SetVocabulary,
     ScriptedScenario::SetFork,
@@ -225,9 +229,12 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 54] = [
 ];
 
 impl ScriptedScenario {
-    /// The layout of the cluster.
-    pub fn layout(self) -> Layout {
+    /// The layout of the cluster in the run with this seed.
+    pub fn layout(self, seed: u64) -> Layout {
         match self {
+            // The seed's remainders by 2, 3 and 4 choose the conditions and the faults.
+            Self::SetElections if seed % 5 < 2 => Layout::TwoCopiesAndWitness,
+            Self::SetElections => Layout::ThreeCopies,
             Self::Laggard
             | Self::ReplicaDiesWhileJoining
             | Self::LeftAloneWithoutData
@@ -392,6 +399,7 @@ impl Simulation {
             | ScriptedScenario::SetHandoversWithWitness
             | ScriptedScenario::SetUpgrade
             | ScriptedScenario::SetFailovers
+            | ScriptedScenario::SetElections
             | ScriptedScenario::SetInterruptedLinks
             | ScriptedScenario::SetVocabulary
             | ScriptedScenario::SetFork
