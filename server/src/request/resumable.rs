@@ -34,6 +34,18 @@ pub fn begin_request(session: &mut Session, output: &mut Output, length: usize) 
     session.replay.iter_mut().for_each(|replay| _ = replay.begin_request(length));
 }
 
+/// Called when the parser has skipped `length` bytes of blank requests, such as empty lines. The forwarder has
+/// counted these bytes, so the offsets of all later requests must include them.
+#[cold]
+pub fn skip_blank(session: &mut Session, output: &mut Output, length: usize) {
+    output.journal.iter_mut().for_each(|journal| journal.skip_input(length));
+    if let Some(replay) = &mut session.replay {
+        replay.begin_request(length);
+        replay.end_request();
+    }
+    session.replay.take_if(|replay| replay.is_over());
+}
+
 /// Only with [`Switch::NotedReadsRunAgain`]: answers a write from its note, and returns whether it did.
 pub fn skip_noted_write(node: &Node, session: &mut Session, output: &mut Output, length: usize) -> bool {
     let Some(replay) = &mut session.replay else { return false };

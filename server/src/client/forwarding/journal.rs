@@ -159,6 +159,11 @@ impl Journal {
         }
     }
 
+    /// Counts `length` bytes of input that are not a request.
+    pub fn skip_input(&mut self, length: usize) {
+        self.input += length as u64;
+    }
+
     /// Reports with the next mark that the current request is blocked.
     pub fn block(&mut self, wait: MovedWait) {
         self.blocked = Some(wait);

@@ -67,20 +67,27 @@ impl Connection {
             let request;
             let (arguments, length) = match batch.next_request() {
                 Some(next) => next,
-                None => match self.parser.next(bytes, &mut consumed, &limits) {
-                    Ok(None) => break StopReason::NeedInput,
-                    Ok(Some(found)) => {
-                        request = found;
-                        (request.arguments(), request.length())
+                None => {
+                    let before = consumed;
+                    let parsed = self.parser.next(bytes, &mut consumed, &limits);
+                    if is_followed && consumed > before {
+                        resumable::skip_blank(&mut self.session, &mut output, consumed - before);
                     }
-                    Err(error) => {
-                        let error = CommandError::Protocol(error);
-                        ReplyWriter::new(&mut output.bytes, self.session.protocol).error(&error);
-                        output.gate_in_order();
-                        output.journal.iter_mut().for_each(|journal| journal.stop());
-                        break StopReason::Close;
+                    match parsed {
+                        Ok(None) => break StopReason::NeedInput,
+                        Ok(Some(found)) => {
+                            request = found;
+                            (request.arguments(), request.length())
+                        }
+                        Err(error) => {
+                            let error = CommandError::Protocol(error);
+                            ReplyWriter::new(&mut output.bytes, self.session.protocol).error(&error);
+                            output.gate_in_order();
+                            output.journal.iter_mut().for_each(|journal| journal.stop());
+                            break StopReason::Close;
+                        }
                     }
-                },
+                }
             };
             if consumed + length > allowed_bytes && may_write(&self.session, arguments) {
                 break StopReason::BulkWrite(length);
