@@ -75,6 +75,17 @@ impl NoteIndex {
     }
 }
 
+/// The LSN at which the search for a session's notes begins. `history` lists the epochs of a log that ends at
+/// `end`, each with the LSN of its first record.
+pub fn search_start(resumption: &Resumption, history: &[(Epoch, Lsn)], end: Lsn) -> Lsn {
+    let of_epoch = match history.partition_point(|(epoch, _)| epoch.number().0 < resumption.first_epoch) {
+        // The session may be older than all epochs that the log remembers.
+        0 => Lsn::ZERO,
+        earlier => history.get(earlier).map_or(end, |(_, first)| *first),
+    };
+    resumption.position.map_or(of_epoch, |position| of_epoch.max(Lsn(position.lsn)))
+}
+
 fn read_notes(log: &Log, start: Lsn, end: Lsn, bytes_max: usize) -> Result<FoundNotes, Unresumed> {
     let unreadable = |error: &dyn std::fmt::Display| {
         tracing::warn!(%error, from = %start, "could not search the log for the requests that clients had sent to the previous master: these clients are disconnected");
@@ -173,6 +184,18 @@ mod tests {
         assert_eq!(recover(2, &notes[..1]), Ok((10, String::new())));
         assert_eq!(recover(2, &notes), Ok((30, "cdefg".into())));
         assert_eq!(recover(5, &notes), Ok((30, "fg".into())));
+    }
+
+    #[test]
+    fn a_search_begins_at_the_position_or_with_the_first_epoch_of_the_session() {
+        use holdfast_storage::standby::format::Position;
+        let history = [(2, 20), (3, 30), (5, 50)].map(|(epoch, lsn)| (Epoch(epoch).begin(0, 7), Lsn(lsn)));
+        let start = |first_epoch, lsn: Option<u64>| {
+            let position = lsn.map(|lsn| Position { lsn, epoch: 0 });
+            search_start(&Resumption { first_epoch, position, ..Resumption::default() }, &history, Lsn(60)).0
+        };
+        assert_eq!([1, 3, 4, 6].map(|epoch| start(epoch, None)), [0, 30, 50, 60]);
+        assert_eq!([start(3, Some(25)), start(3, Some(35))], [30, 35]);
     }
 
     #[test]

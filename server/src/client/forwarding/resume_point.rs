@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use holdfast_ids::Epoch;
 use holdfast_storage::slots::session_notes::SessionId;
 use holdfast_storage::standby::format::Position;
 
@@ -18,9 +19,7 @@ pub struct ResumePoint {
     /// The state in the newest mark. `None` if the session cannot be resumed in that state.
     start: Option<Start>,
     state_number: u64,
-    /// Its `position` is valid only if `has_position` is set.
     known: Resumption,
-    has_position: bool,
     /// When the remaining time in `known.blocked` was measured (monotonic clock, ms).
     blocked_at_ms: u64,
     /// The input that was sent to the master, from the offset `kept_from` on.
@@ -43,14 +42,14 @@ pub enum MasterEnd {
 }
 
 impl ResumePoint {
-    /// The point at the beginning of a session. `position` is the newest one that a master has sent.
-    pub fn new(id: SessionId, start: Start, position: Option<Position>) -> Self {
+    /// The point at the beginning of a session that is opened in `epoch`. `position` is the newest one that a
+    /// master has sent.
+    pub fn new(id: SessionId, start: Start, epoch: Epoch, position: Option<Position>) -> Self {
         Self {
             id,
             start: Some(start),
             state_number: 0,
-            known: Resumption { position: position.unwrap_or_default(), ..Resumption::default() },
-            has_position: position.is_some(),
+            known: Resumption { position, first_epoch: epoch.0, ..Resumption::default() },
             blocked_at_ms: 0,
             kept: VecDeque::new(),
             kept_from: 0,
@@ -130,7 +129,7 @@ impl ResumePoint {
     /// positions of that master do not count.
     pub fn on_position(&mut self, position: Position) {
         if !self.is_interrupted {
-            (self.known.position, self.has_position) = (position, true);
+            self.known.position = Some(position);
         }
     }
 
@@ -159,7 +158,6 @@ impl ResumePoint {
         match self.start {
             None => Err(Unresumed::State),
             _ if self.kept_from > self.known.first_input() => Err(Unresumed::LongInput),
-            _ if !self.has_position => Err(Unresumed::History),
             _ => Ok(()),
         }
     }
@@ -198,7 +196,7 @@ mod tests {
     use crate::client::forwarding::session_state::MovedWait;
 
     fn point() -> ResumePoint {
-        ResumePoint::new(SessionId(1), Start::New(None), Some(Position::default()))
+        ResumePoint::new(SessionId(1), Start::New(None), Epoch(1), None)
     }
 
     fn resumption(point: &ResumePoint, now_ms: u64) -> Resumption {
@@ -244,7 +242,7 @@ mod tests {
         let mut point = point();
         point.interrupt(MasterEnd::Vanished).unwrap();
         point.on_position(Position { lsn: 9, epoch: 2 });
-        assert_eq!(resumption(&point, 0).position.lsn, 0);
+        assert_eq!(resumption(&point, 0).position, None);
     }
 
     #[test]

@@ -40,8 +40,11 @@ pub struct Resumption {
     pub blocked: Option<MovedWait>,
     /// How much output the forwarder has received. This is more than `output` if it has a part of a reply.
     pub received: u64,
-    /// All notes for the requests after `input` lie after this position of the log.
-    pub position: Position,
+    /// All notes for the requests after `input` lie after this position of the log. `None` if no master has
+    /// sent a position yet.
+    pub position: Option<Position>,
+    /// The epoch in which the session was first opened. No earlier epoch has notes for the session.
+    pub first_epoch: u64,
     /// The requests that end at or before this offset may have run.
     pub given_once: u64,
     /// The requests that end at or before this offset were given to two masters that have both failed.
@@ -187,7 +190,7 @@ pub enum Unresumed {
     /// The forwarder has not kept all input since the mark.
     #[error("the unanswered requests were too long to be kept")]
     LongInput,
-    /// The forwarder has no position, or the master's log does not continue it.
+    /// The master's log does not continue the forwarder's position, or its notes are deleted.
     #[error("the new master's log does not reach back far enough, or has lost acknowledged writes")]
     History,
     /// The search for notes would exceed its limits.

@@ -15,7 +15,7 @@ use crate::admin::wait::when_durable;
 use crate::client::delivery::{Fate, Taken};
 use crate::client::forwarding::journal::Journal;
 use crate::client::forwarding::messages::{Kind, MovedSession, Start};
-use crate::client::forwarding::recovery::{NoteIndex, Recovered};
+use crate::client::forwarding::recovery::{NoteIndex, Recovered, search_start};
 use crate::client::forwarding::replay::Replay;
 use crate::client::forwarding::resumption::{Resumable, Resumption, Unresumed};
 use crate::client::session::saved::login_of;
@@ -200,12 +200,13 @@ async fn recover(
     };
     // With `write-ack local`, the client may have been told about writes that this master lacks.
     if node.config.snapshot().write_ack != WriteAck::InSync
-        || !is_in_history(node.store.log(), resumption.position)
+        || resumption.position.is_some_and(|position| !is_in_history(node.store.log(), position))
     {
         return Err(Unresumed::History.into());
     }
     if resumption.given_once > resumption.input
-        && let Some(search) = index.search(Lsn(resumption.position.lsn))
+        && let Some(search) =
+            index.search(search_start(resumption, &node.store.log().epoch_history(), index.end.lsn))
     {
         let store = node.store.clone();
         let found = platform::spawn_blocking(move || search(store.log())).await;

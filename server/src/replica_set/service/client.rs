@@ -229,7 +229,12 @@ fn open_session(
                 Origin::Complete(start) => {
                     let mut id = [0; 8];
                     platform::fill_with_secret(&mut id).ok()?;
-                    Box::new(ResumePoint::new(SessionId(u64::from_le_bytes(id)), start, links.position.get()))
+                    Box::new(ResumePoint::new(
+                        SessionId(u64::from_le_bytes(id)),
+                        start,
+                        epoch,
+                        links.position.get(),
+                    ))
                 }
                 Origin::Interrupted(point, _) => point,
             };
