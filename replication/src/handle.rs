@@ -152,6 +152,12 @@ impl Handle {
         self.cluster.replicas.in_sync_flag(node)
     }
 
+    /// Whether this master's in-sync set has too few replicas for any write to be acknowledged. The log that
+    /// it has inherited counts as committed even then, so that reads are answered.
+    pub fn lacks_copies(&self) -> bool {
+        self.cluster.replicas.lacks_copies()
+    }
+
     /// The sockets on which this master receives its replicas' acknowledgements. A worker whose replies wait
     /// for an acknowledgement can watch them.
     pub fn replica_sockets(&self) -> platform::SharedSockets {

@@ -67,6 +67,11 @@ impl Replicas {
         self.update(&mut state);
     }
 
+    /// Whether this node is a master whose in-sync set has too few replicas for any new write.
+    pub fn lacks_copies(&self) -> bool {
+        self.state.lock().lacks_copies()
+    }
+
     /// Abandons writes that have waited [`MINIMUM_WAIT_MS`] for `min-replicas-to-write`. Their connections
     /// are closed, because the writes have been executed and an error reply would be wrong. No client can get
     /// a reply to these writes any more, so they may then be committed like any write whose client has

@@ -28,6 +28,8 @@ use crate::{platform, scripting};
 
 /// Interval between two checks whether this node has begun to serve as master, ms.
 const CHECK_PERIOD_MS: u64 = 2;
+/// Interval between two checks whether a replica has joined this master, ms.
+const COPIES_PERIOD_MS: u64 = 20;
 /// A session waits at most this many ms until this node serves as master and has read its notes.
 const RECOVERY_MS_MAX: u64 = 30_000;
 /// The notes stay in memory for this many ms. A session that comes later reads them again.
@@ -118,7 +120,8 @@ impl Connection {
                 self.unread.run(answered);
             }
         }
-        self.queue_replies(recovered, end.lsn);
+        let lsn = if recovered.input > resumption.input { end.lsn } else { Lsn::ZERO };
+        self.queue_replies(recovered, lsn);
         Ok(())
     }
 
@@ -221,6 +224,11 @@ async fn recover(
     }
     let recovered = Recovered::from_notes(resumption, index.notes_of(id))?;
     drop(guard);
+    // The recovered replies acknowledge writes, so these writes need as many copies as new ones.
+    if recovered.input > resumption.input {
+        let has_copies = || !node.replica_set().is_some_and(|set| set.lacks_copies());
+        platform::wait_until(COPIES_PERIOD_MS, has_copies).await;
+    }
     for (_, ticket) in &recovered.tickets {
         node.deliveries.post(Fate::Held, [ticket.clone()]);
         if !node.store.slots().with(ticket.slot(), |slot| ticket.is_in_flight(slot)) {
@@ -237,7 +245,8 @@ async fn recover(
 }
 
 /// Waits until this node serves as the master of `epoch`, and until no session of an earlier epoch can log a
-/// note any more.
+/// note any more. Then waits until the log so far is committed, because until then another election could
+/// choose a log with other notes.
 async fn begin_index(node: &Arc<Node>, epoch: Epoch) -> Result<NoteIndex, Obstacle> {
     let serves = || node.served_epoch() == Some(epoch) && node.service.arrivals.is_open(epoch);
     platform::wait_until(CHECK_PERIOD_MS, || serves() || node.served_epoch() > Some(epoch)).await;
@@ -248,6 +257,8 @@ async fn begin_index(node: &Arc<Node>, epoch: Epoch) -> Result<NoteIndex, Obstac
     let log = node.store.log();
     let reply_period = log.positions().reply_period();
     let end = ReplyPoint { lsn: log.end().lsn, reply_period };
+    let is_settled = || log.positions().reached(node.ack_level()) >= end.lsn || !serves();
+    platform::wait_until(CHECK_PERIOD_MS, is_settled).await;
     if loaded.is_ok() && serves() { Ok(NoteIndex::new(epoch, end)) } else { Err(Obstacle::NotMaster) }
 }
 
