@@ -390,9 +390,12 @@ impl Connection {
                         // exactly that.
                         return Ok(Then::Close);
                     }
-                    if is_wanted {
+                    {
                         let mut output = self.outlet.output.borrow_mut();
-                        output.bytes.extend_from_slice(&bytes);
+                        if is_wanted {
+                            output.bytes.extend_from_slice(&bytes);
+                        }
+                        // Also without a reply, the next mark must wait until the write is committed.
                         output.gate(point.lsn);
                     }
                     if is_last {
