@@ -252,7 +252,10 @@ fn open(worker: &Rc<Worker>, hosted: &Rc<HostedLink>, number: u64, opening: Open
     if let Start::New(_) = start
         && let Err(line) = ConnectedClient::admit(node, address, true)
     {
-        link.outbox.put(Message { kind: Kind::Data, channel: number, body: line.as_bytes() });
+        // An interrupted client would take the error for the reply to a request that may have run.
+        if resumable.as_ref().is_none_or(|resumable| resumable.resumption.is_none()) {
+            link.outbox.put(Message { kind: Kind::Data, channel: number, body: line.as_bytes() });
+        }
         return link.outbox.put(Message { kind: Kind::Close, channel: number, body: &[] });
     }
     let info = node.clients.connect_to_service(Some(id), address, local_address, connected_at_ms);
