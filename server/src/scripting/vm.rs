@@ -122,7 +122,8 @@ impl Vm {
         }
         let sha = Sha::of(text);
         scripts.keep_evaluated(sha, text);
-        if text.len() > KNOWN_TEXT_BYTES_MAX {
+        // Simulated nodes share this Lua state, but each of them has its own `scripts`.
+        if text.len() > KNOWN_TEXT_BYTES_MAX || cfg!(feature = "simulation") {
             return sha;
         }
         if self.evaluated.len() >= COMPILED_MAX {
