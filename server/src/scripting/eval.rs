@@ -71,7 +71,15 @@ pub fn run(
     let name = context.arguments[1];
     let loaded;
     let (sha, text) = if by_sha {
-        let known = Sha::parse(name).and_then(|sha| Some((sha, node.lua.scripts.get(&sha)?)));
+        let cached = |sha| Some((sha, node.lua.scripts.get(&sha)?));
+        let known = match Sha::parse(name) {
+            Some(sha) if let Some(known) = cached(sha) => Some(known),
+            Some(sha) if session.info.via_service_port => {
+                stored::load_one_evaluated(node, context.data, sha)?;
+                cached(sha)
+            }
+            _ => None,
+        };
         let known =
             known.ok_or(CommandError::Text("NOSCRIPT No matching script. Please use EVAL.".into()))?;
         loaded = known.1;

@@ -202,6 +202,23 @@ pub fn load_evaluated(node: &Node) {
     });
 }
 
+/// Adds the script `sha` to the cache, if it is among the stored scripts of EVAL. The cache can lack such a
+/// script after a handover in which the previous master could not send its scripts.
+///
+/// # Errors
+/// As [`load`].
+#[cold]
+pub fn load_one_evaluated(node: &Node, data: &mut LockedSlots<'_>, sha: Sha) -> CommandResult {
+    if !data.hold(SlotId::default()) {
+        return Err(RunAgain::SlotBusy.into());
+    }
+    let stored = hash_of(data.slot(SlotId::default()).keyspace(DatabaseId::SYSTEM), SCRIPTS_EVALUATED);
+    if let Some(text) = stored.and_then(|stored| stored.get(sha.to_string().as_bytes())) {
+        node.lua.scripts.keep_evaluated(sha, text);
+    }
+    Ok(())
+}
+
 fn delete_all(node: &Node, data: &mut LockedSlots<'_>) -> CommandResult {
     let number = platform::rng().i64(1..);
     change(node, data, &Mutation::Delete { key: SCRIPTS.into(), reason: DeleteReason::Command })?;
