@@ -123,12 +123,13 @@ pub fn bus_secrets(config: &SharedConfig, users: &Arc<Users>) -> Secrets {
     Secrets { join_password: is_or_was_without.then_some(join_password), ..configured_secrets(&snapshot) }
 }
 
-/// `cluster-secret` and `cluster-secret-previous`.
-fn configured_secrets(config: &Config) -> Secrets {
+/// `cluster-secret` and `proxy-secret`, and the secrets that they replace.
+pub fn configured_secrets(config: &Config) -> Secrets {
     let secret = |text: &String| (!text.is_empty()).then(|| text.as_bytes().to_vec());
     let previous =
         secret(&config.cluster_secret_previous).filter(|previous| previous != NO_SECRET.as_bytes());
-    Secrets { current: secret(&config.cluster_secret), previous, join_password: None }
+    let of_proxies = config.proxy_secrets().filter_map(secret).collect();
+    Secrets { current: secret(&config.cluster_secret), previous, join_password: None, of_proxies }
 }
 
 /// Returns the password that lets a node join a cluster that has no `cluster-secret`. A node has unlimited

@@ -32,6 +32,7 @@ impl Config {
                 ("service-port", self.service_port != 0),
                 ("sentinel-port", self.sentinel_port != 0),
                 ("witness", self.witness),
+                ("proxy-secret", !self.proxy_secret.is_empty()),
             ];
             return set.iter().find(|(_, is_set)| *is_set).map_or(Ok(()), |(directive, _)| {
                 Err(format!(
@@ -40,6 +41,7 @@ impl Config {
             });
         }
         check_replica_set_name(name)?;
+        self.check_proxy_secrets()?;
         let ports = [
             ("service-port", self.service_port),
             ("sentinel-port", self.sentinel_port),
@@ -62,5 +64,55 @@ impl Config {
             );
         }
         Ok(())
+    }
+
+    /// The secrets that this member accepts from proxies.
+    pub fn proxy_secrets(&self) -> impl Iterator<Item = &String> {
+        [&self.proxy_secret, &self.proxy_secret_previous].into_iter().filter(|secret| !secret.is_empty())
+    }
+
+    fn check_proxy_secrets(&self) -> Result<(), String> {
+        let of_members = [&self.cluster_secret, &self.cluster_secret_previous];
+        let fault = if self.proxy_secret.is_empty() && !self.proxy_secret_previous.is_empty() {
+            "proxy-secret-previous is set and proxy-secret is not: set proxy-secret, or remove proxy-secret-previous"
+        } else if !self.proxy_secret.is_empty() && self.cluster_secret.is_empty() {
+            "proxy-secret needs a cluster-secret, with which members encrypt the sessions that proxies hold: set cluster-secret"
+        } else if self.proxy_secrets().any(|secret| of_members.contains(&secret)) {
+            "proxy-secret must differ from cluster-secret, or a proxy could act as a member: choose another proxy-secret"
+        } else {
+            return Ok(());
+        };
+        Err(fault.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_secrets_of_proxies_need_secrets_of_members_that_differ_from_them() {
+        for (secrets, fault) in [
+            (["a", "b", "p", "q"], ""),
+            (["", "", "", ""], ""),
+            (["", "", "p", ""], "needs a cluster-secret"),
+            (["a", "", "", "q"], "proxy-secret is not"),
+            (["a", "", "a", ""], "must differ"),
+            (["a", "b", "b", ""], "must differ"),
+            (["a", "", "p", "a"], "must differ"),
+        ] {
+            let [cluster_secret, cluster_secret_previous, proxy_secret, proxy_secret_previous] =
+                secrets.map(str::to_owned);
+            let config = Config {
+                replica_set: "main".into(),
+                cluster_secret,
+                cluster_secret_previous,
+                proxy_secret,
+                proxy_secret_previous,
+                ..Config::default()
+            };
+            let found = config.check_replica_set().err().unwrap_or_default();
+            assert!(found.contains(fault) && found.is_empty() == fault.is_empty(), "{secrets:?}: {found}");
+        }
     }
 }

@@ -25,6 +25,9 @@ pub const REDACTED: &[u8] = b"(redacted)";
 /// line.
 pub const ARGUMENTS: &str = "HOLDFAST_ARGUMENTS";
 
+/// The environment variable from which members and proxies take `proxy-secret`.
+pub const PROXY_SECRET: &str = "HOLDFAST_PROXY_SECRET";
+
 /// The positions of a request's arguments that are passwords, or the names that go with them; ascending.
 pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
     let is = |index: usize, word: &str| {
@@ -162,6 +165,8 @@ pub fn of_variables() -> io::Result<Vec<Line>> {
         ("HOLDFAST_REQUIREPASS_PREVIOUS", "requirepass-previous"),
         ("HOLDFAST_CLUSTER_SECRET", "cluster-secret"),
         ("HOLDFAST_CLUSTER_SECRET_PREVIOUS", "cluster-secret-previous"),
+        (PROXY_SECRET, "proxy-secret"),
+        ("HOLDFAST_PROXY_SECRET_PREVIOUS", "proxy-secret-previous"),
     ] {
         let Some(value) = std::env::var_os(variable).filter(|value| !value.is_empty()) else { continue };
         let value = value.into_string().map_err(|_| io::Error::other(format!("{variable} is not UTF-8")))?;

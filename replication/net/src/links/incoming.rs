@@ -53,8 +53,11 @@ pub(super) async fn listen(common: Arc<Common>, listener: TcpListener) {
                 }
             };
             let Some(connection) = connection else { return };
-            place.proved(from.ip());
             let kind = connection.kind();
+            // The handshakes of a proxy must not get the priority that those of members have.
+            if !kind.is_of_proxy() {
+                place.proved(from.ip());
+            }
             if kind != FrameKind::Gossip {
                 let connection = Box::new(connection);
                 // Sending the event fails only if the driver has ended.
@@ -80,6 +83,8 @@ async fn accept_hello(common: &Common, stream: TcpStream, from: SocketAddr) -> O
     }
     let from_ip = from.ip().to_canonical().to_string();
     match hello::accept(stream.into_split(), &common.me.identity(), &from_ip).await {
+        // A proxy may claim a member's id, so its hello says nothing about that member.
+        Ok(connection) if connection.kind().is_of_proxy() => Some(connection),
         Ok(connection) => {
             common.refusals.lock().forget(from.ip(), connection.peer);
             Some(connection)

@@ -58,10 +58,15 @@ pub enum FrameKind {
     /// A test of the dialer's link: one large frame is answered by an empty frame. If the first byte of the
     /// large frame is 1, the whole frame is sent back instead. Available from format level 2.
     Echo,
+    /// A member tells a proxy where the master is, at each change and as a heartbeat. The proxy sends
+    /// nothing. Available from format level 2.
+    ProxyRoutes,
+    /// The connections of clients that a proxy forwards to the master. Available from format level 2.
+    ProxyClients,
 }
 
 impl FrameKind {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 13] = [
         Self::Hello,
         Self::Gossip,
         Self::Metadata,
@@ -73,7 +78,15 @@ impl FrameKind {
         Self::Clients,
         Self::Relatives,
         Self::Echo,
+        Self::ProxyRoutes,
+        Self::ProxyClients,
     ];
+
+    /// Whether connections of this kind are dialed by proxies. Only `proxy-secret` opens such a connection,
+    /// and that secret opens no other.
+    pub const fn is_of_proxy(self) -> bool {
+        matches!(self, Self::ProxyRoutes | Self::ProxyClients)
+    }
 
     /// The number of this kind of frame on the wire.
     pub const fn number(self) -> u8 {
@@ -89,6 +102,8 @@ impl FrameKind {
             Self::Clients => 9,
             Self::Relatives => 10,
             Self::Echo => 11,
+            Self::ProxyRoutes => 12,
+            Self::ProxyClients => 13,
         }
     }
 
@@ -102,12 +117,15 @@ impl FrameKind {
     pub const fn body_max(self) -> usize {
         match self {
             Self::Hello => 1 << 10,
-            Self::Echo => 64 << 10,
+            Self::Echo | Self::ProxyRoutes => 64 << 10,
             Self::Gossip | Self::NodeStats | Self::Relatives => 1 << 20,
             Self::Metadata => 64 << 20,
-            Self::LogStream | Self::SlotMigration | Self::Messages | Self::Commands | Self::Clients => {
-                1 << 30
-            }
+            Self::LogStream
+            | Self::SlotMigration
+            | Self::Messages
+            | Self::Commands
+            | Self::Clients
+            | Self::ProxyClients => 1 << 30,
         }
     }
 }
@@ -161,12 +179,18 @@ pub enum FrameError {
 #[derive(Debug)]
 pub struct FrameCodec {
     kind: FrameKind,
+    received_body_max: usize,
 }
 
 impl FrameCodec {
     /// Creates a codec for frames of this kind.
     pub fn new(kind: FrameKind) -> Self {
-        Self { kind }
+        Self { kind, received_body_max: kind.body_max() }
+    }
+
+    /// Refuses to decode a body that is longer than `bytes`.
+    pub fn limit_bodies(&mut self, bytes: usize) {
+        self.received_body_max = bytes.min(self.kind.body_max());
     }
 
     /// The kind of its frames.
@@ -180,7 +204,7 @@ impl FrameCodec {
         let Some(length) = number_at(bytes, LENGTH) else { return Ok(None) };
         let length = length as usize;
         let min = FRAME_HEADER_SIZE - LENGTH.end;
-        let max = min + self.kind.body_max();
+        let max = min + self.received_body_max;
         if !(min..=max).contains(&length) {
             return Err(FrameError::Length { length, min, max });
         }

@@ -34,6 +34,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { codec: FrameCodec::new(kind), ..self }
     }
 
+    /// Refuses bodies that are longer than `bytes`, for a peer that is not trusted with the memory that the
+    /// kind of connection allows.
+    pub fn limit_bodies(&mut self, bytes: usize) {
+        self.codec.limit_bodies(bytes);
+    }
+
     /// The kind of the connection.
     pub fn kind(&self) -> FrameKind {
         self.codec.kind()

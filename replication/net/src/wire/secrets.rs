@@ -7,6 +7,8 @@
 //!   any change of the users, even a member that was down during the change.
 //! * For nodes that want to join: the password that gives a client all permissions. Such a node is then told
 //!   the member key. A node that may have missed a change of the users accepts no password.
+//!
+//! Proxies have secrets of their own, which open only the connections of proxies.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug};
@@ -36,6 +38,8 @@ pub struct Secrets {
     /// Set if the member key and the join password are accepted: there is no `cluster-secret`, or it is just
     /// being introduced.
     pub join_password: Option<JoinPassword>,
+    /// The secrets that the node accepts from proxies: `proxy-secret`, and the one that it replaces.
+    pub of_proxies: Vec<Vec<u8>>,
 }
 
 impl<T: Into<Vec<u8>>> From<T> for Secrets {
@@ -93,7 +97,7 @@ impl SharedSecrets {
 
     /// All secrets that are valid at this moment, in order of preference.
     pub fn all(&self) -> Vec<Vec<u8>> {
-        let Secrets { current, previous, join_password } = &self.0.configured;
+        let Secrets { current, previous, join_password, of_proxies: _ } = &self.0.configured;
         let mut all: Vec<Vec<u8>> = current.iter().chain(previous).cloned().collect();
         if let Some(join_password) = join_password {
             let key = self.membership().key;
@@ -105,6 +109,11 @@ impl SharedSecrets {
             }
         }
         all
+    }
+
+    /// The secrets that the node accepts from proxies, in order of preference.
+    pub fn of_proxies(&self) -> &[Vec<u8>] {
+        &self.0.configured.of_proxies
     }
 
     /// The cluster that this node is in.

@@ -299,7 +299,13 @@ impl Driver {
                 self.services.receive_messages(*connection);
             }
             ConnectionEvent::Connected {
-                kind: FrameKind::Commands | FrameKind::NodeStats | FrameKind::Clients | FrameKind::Relatives,
+                kind:
+                    FrameKind::Commands
+                    | FrameKind::NodeStats
+                    | FrameKind::Clients
+                    | FrameKind::Relatives
+                    | FrameKind::ProxyRoutes
+                    | FrameKind::ProxyClients,
                 connection,
                 ..
             } => {

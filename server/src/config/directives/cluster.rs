@@ -77,6 +77,15 @@ directives! {
     cluster_secret_previous: String = text("cluster-secret-previous", "").hidden()
         .note("Only in holdfast. Set it while you change the secret. See \
             [secret.md](../operations/secret.md#change-the-secret-or-the-password)."),
+    /// The secret with which proxies and the members of a replica set authenticate each other. Without it, no
+    /// proxy is accepted.
+    proxy_secret: String = text("proxy-secret", "").hidden()
+        .note("Only in holdfast. It needs `cluster-secret`, and must differ from it. See \
+            [proxy.md](proxy.md)."),
+    /// The `proxy-secret` that is being replaced. Proxies that still use it are accepted.
+    proxy_secret_previous: String = text("proxy-secret-previous", "").hidden()
+        .note("Only in holdfast. Set it while you change the secret. See \
+            [proxy.md](proxy.md#change-the-secret)."),
     /// The machine or rack of this node. If it is empty, the node's address is used.
     cluster_zone: String = text("cluster-zone", "").fixed()
         .note("Only in holdfast. The voters, which are the nodes that decide who is master, are spread over \

@@ -23,6 +23,10 @@
 //!
 //! A process on a copy of a node's directory has the node's id and secret, but another incarnation ("start").
 //! Both sides refuse an incarnation that is not the real node's (`start_book.rs`).
+//!
+//! A proxy dials in the same way, but proves `proxy-secret`, and the two roles are "holdfast proxy: dialer\0"
+//! and "holdfast proxy: listener\0". The connection's kind decides which secrets and roles count. A proxy's id
+//! is a random number that only the members learn. Its Welcome has no member key.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -55,6 +59,8 @@ const SAME_SECRET: &str = "Set the same cluster-secret on all nodes. Without a c
 
 const PROOF_OF_DIALER: &[u8] = b"holdfast bus: dialer\0";
 const PROOF_OF_LISTENER: &[u8] = b"holdfast bus: listener\0";
+const PROOF_OF_PROXY: &[u8] = b"holdfast proxy: dialer\0";
+const PROOF_FOR_PROXY: &[u8] = b"holdfast proxy: listener\0";
 
 type Id = ByteArray<20>;
 
@@ -199,6 +205,11 @@ pub enum HelloError {
         /// The other node has no secret at all.
         has_none: bool,
     },
+    /// A proxy does not know `proxy-secret`, or this node has none.
+    #[error(
+        "a proxy has not proved this node's proxy-secret. Give the same proxy-secret to all members and proxies"
+    )]
+    ProxySecret,
     /// The other node knows the secret, but is not the one that was dialed.
     #[error("this node tried to connect to node {dialed}, but a node with another id answers: {found}")]
     AnotherNode {
@@ -382,6 +393,11 @@ async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let mut reader = FrameReader::new(reader, FrameKind::Hello);
     let mut writer = FrameWriter::new(writer, FrameKind::Hello);
     let secrets = me.secrets.all();
+    let (own_role, other_role) = if kind.is_of_proxy() {
+        (PROOF_OF_PROXY, PROOF_FOR_PROXY)
+    } else {
+        (PROOF_OF_DIALER, PROOF_OF_LISTENER)
+    };
     let hello = Hello {
         level: me.level_for(kind),
         newest_level: FormatLevel::newest().0,
@@ -390,13 +406,12 @@ async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         dialed: dialed.map(|node| Id::new(node.0)),
         has_secret: me.secrets.has_cluster_secret(),
         start: Start::of(me),
-        proofs: secrets.iter().map(|secret| prove(secret, PROOF_OF_DIALER, &binding)).collect(),
+        proofs: secrets.iter().map(|secret| prove(secret, own_role, &binding)).collect(),
     };
     send(&mut writer, &hello).await?;
     let Welcome { level, node, start, verdict, membership, proof } = receive(&mut reader).await?;
     let found = NodeId(node.into_array());
-    let Some(secret) = secrets.iter().find(|secret| proves(&proof, secret, PROOF_OF_LISTENER, &binding))
-    else {
+    let Some(secret) = secrets.iter().find(|secret| proves(&proof, secret, other_role, &binding)) else {
         // A genuine listener with another secret would have refused our proof and closed the connection. This
         // one answered although it cannot prove the secret.
         return Err(HelloError::Secret { claimed: found, has_none: false });
@@ -442,6 +457,9 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                 hello.kind
             ))
         })?;
+    if kind.is_of_proxy() {
+        return accept_proxy((reader, writer), me, &hello, kind, &binding).await;
+    }
     let is_proven =
         |secret: &&Vec<u8>| hello.proofs.iter().any(|proof| proves(proof, secret, PROOF_OF_DIALER, &binding));
     let secrets = me.secrets.all();
@@ -478,6 +496,41 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         peer: claimed,
         start: Incarnation(hello.start.incarnation),
         bus_port: hello.start.bus_port,
+        membership: None,
+        common_level: FormatLevel(level),
+        reader: reader.for_kind(kind),
+        writer: writer.for_kind(kind),
+    })
+}
+
+/// Answers a proxy's hello. The proxy may claim any id and any start, so neither is recorded or compared with
+/// those of the members.
+async fn accept_proxy<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    (reader, mut writer): (FrameReader<TlsReader<R>>, FrameWriter<TlsWriter<W>>),
+    me: &Identity,
+    hello: &Hello,
+    kind: FrameKind,
+    binding: &[u8; 32],
+) -> Result<Connection<R, W>, HelloError> {
+    let is_proven =
+        |secret: &&Vec<u8>| hello.proofs.iter().any(|proof| proves(proof, secret, PROOF_OF_PROXY, binding));
+    let secret = me.secrets.of_proxies().iter().find(is_proven).ok_or(HelloError::ProxySecret)?;
+    // The proxy checks the level and this node's id, and ends the connection if they do not suit it.
+    let level = hello.newest_level.min(FormatLevel::newest().0).max(me.level_for(kind));
+    let welcome = Welcome {
+        level,
+        node: Id::new(me.node.0),
+        start: Start::of(me),
+        verdict: Verdict::Welcome,
+        // The member key would open every kind of connection.
+        membership: Membership { key: None, ..me.secrets.membership() },
+        proof: prove(secret, PROOF_FOR_PROXY, binding),
+    };
+    send(&mut writer, &welcome).await?;
+    Ok(Connection {
+        peer: NodeId(hello.node.into_array()),
+        start: Incarnation(0),
+        bus_port: 0,
         membership: None,
         common_level: FormatLevel(level),
         reader: reader.for_kind(kind),

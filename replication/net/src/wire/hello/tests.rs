@@ -295,3 +295,47 @@ async fn a_listener_accepts_the_current_and_the_previous_secret_only() {
         assert_eq!((dialed, accepted), (is_taken, is_taken), "{secret:?}");
     }
 }
+
+/// A member that knows "s", accepts proxies that know "p" or "old", and has a member key.
+fn member_with_proxies() -> Identity {
+    let member = Identity::new(TWO, Secrets { of_proxies: vec!["p".into(), "old".into()], .."s".into() });
+    member.secrets.set_membership(welcome(ByteBuf::new()).membership);
+    member
+}
+
+/// Dials [`member_with_proxies`]. Returns what the dialer is told about the cluster, if it is let in.
+async fn dial_with(secret: &str, kind: FrameKind) -> Option<Membership> {
+    let (near, far) = duplex(4096);
+    let dialing = async { dial(split(near), &identity(ONE, secret), kind, None, "").await.ok()?.membership };
+    let accepting = async { accept(split(far), &member_with_proxies(), "").await.is_ok() };
+    let (membership, is_accepted) = tokio::join!(dialing, accepting);
+    assert_eq!(membership.is_some(), is_accepted);
+    membership
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn the_secrets_of_proxies_and_of_members_open_only_their_own_kinds_of_connections() {
+    for kind in (2..=u8::MAX).filter_map(FrameKind::from_number) {
+        for (secret, is_of_proxy) in [("s", false), ("p", true), ("old", true)] {
+            let is_open = dial_with(secret, kind).await.is_some();
+            assert_eq!(is_open, kind.is_of_proxy() == is_of_proxy, "{secret} for {kind:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_proxy_is_not_told_the_member_key() {
+    assert!(dial_with("s", FrameKind::Clients).await.unwrap().key.is_some());
+    assert!(dial_with("p", FrameKind::ProxyClients).await.unwrap().key.is_none());
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_node_without_a_proxy_secret_accepts_no_proxy() {
+    for secret in ["", "s"] {
+        let refusal = refusal_of(|binding| Hello {
+            kind: FrameKind::ProxyClients.number(),
+            ..hello(prove(secret.as_bytes(), PROOF_OF_PROXY, binding))
+        });
+        assert!(matches!(refusal.await, Some(HelloError::ProxySecret)));
+    }
+}
