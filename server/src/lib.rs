@@ -47,6 +47,8 @@ mod replica_set;
 mod metrics;
 /// Starts and stops the node, and runs its threads and background tasks.
 pub mod lifecycle;
+/// `holdfast proxy`: the forwarding half of a member, which runs beside an application.
+pub mod proxy;
 
 pub use lifecycle::start::main;
 

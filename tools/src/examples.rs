@@ -8,6 +8,13 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("up", &["up --replica-set", "up --masters 4 --detach -- --maxmemory 1gb"]),
     ("down", &["down --dir data"]),
     ("cli", &["cli --node 10.0.0.1:6379 set greeting hello", "cli --node rediss://app@db.example.com:6379"]),
+    (
+        "proxy",
+        &[
+            "proxy --member db1:17000 --member db2:17000 --secret-file secret",
+            "proxy --member db1:17000,db2:17000 --unixsocket /run/redis.sock",
+        ],
+    ),
     ("status", &["status --node 10.0.0.1:7000", "status --wide --watch"]),
     ("config", &["config show --node 10.0.0.1:7000", "config set maxmemory 6gb"]),
     ("config show", &["config show --node 10.0.0.1:7000", "config show 'maxmemory*'"]),

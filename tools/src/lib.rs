@@ -51,6 +51,8 @@ mod cluster;
 mod up;
 /// `holdfast salvage`: repairs a damaged log, or lets its node go on without the lost part.
 mod salvage;
+/// `holdfast proxy`: forwards an application's connections to the master of a replica set.
+mod proxy;
 /// `holdfast cli`: sends commands.
 mod cli;
 /// The examples at the end of each command's help.
@@ -97,6 +99,8 @@ enum Verb {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
+    /// Forward clients to the master of a replica set, and keep them connected when a member fails
+    Proxy(Box<proxy::ProxyArguments>),
     /// Create a replica set or a cluster, add and remove nodes, move slots, recover from lost machines
     Cluster(cluster::ClusterArguments),
     /// Import data from Redis or Valkey, live or from files
@@ -180,6 +184,7 @@ fn run(verb: Verb) -> anyhow::Result<ExitCode> {
     let done = match verb {
         Verb::Server { arguments } => return Ok(holdfast_server::main(arguments)),
         Verb::WriteManuals { folder } => permissions::as_started(|| manuals::write(command(), &folder)),
+        Verb::Proxy(arguments) => proxy::proxy(*arguments),
         Verb::Up(arguments) => up::up(&arguments),
         Verb::Down(arguments) => up::down(&arguments),
         Verb::Cli(arguments) => return cli::cli(arguments),

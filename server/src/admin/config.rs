@@ -30,7 +30,7 @@ fn caller(node: &Node, session: &Session) -> Caller {
         // A node that is cut off may have missed this user's deletion. The deleted user could then configure
         // an archive, which would stay in effect after the node catches up.
         may_set_protected: !session.login.is_in_doubt
-            && node.config.snapshot().enable_protected_configs.allows(session.info.address.ip()),
+            && node.config.snapshot().enable_protected_configs.allows(session.info.own_ip()),
     }
 }
 

@@ -32,7 +32,7 @@ const HELP: [(&str, &str); 10] = [
 /// DEBUG
 pub fn debug(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let arguments = context.call.arguments;
-    if !context.node.config.snapshot().enable_debug_command.allows(context.session.info.address.ip()) {
+    if !context.node.config.snapshot().enable_debug_command.allows(context.session.info.own_ip()) {
         return Err(CommandError::Text(
             "ERR DEBUG command not allowed. Start the node with enable-debug-command yes, or with local for clients \
              on its own machine."

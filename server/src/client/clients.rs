@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 
-use holdfast_ids::Epoch;
+use holdfast_ids::{Epoch, NodeId};
 use holdfast_protocol::command_table::RowNumber;
 use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::slots::session_notes::SessionId;
@@ -223,6 +223,8 @@ pub struct ServiceFlags {
     /// On the master: the id in the session's notes, if the forwarder wants to resume the session after an
     /// election.
     pub session_id: OnceLock<SessionId>,
+    /// Set if a proxy forwards the client: the proxy's id, and the id that the client has in that proxy.
+    pub proxy: OnceLock<(NodeId, u64)>,
     /// Another member hosts the client's session, and this member forwards the client's bytes.
     pub is_forwarded: AtomicBool,
     /// The forwarding member has reported that the client closed its side of the connection.
@@ -253,8 +255,12 @@ impl ServiceFlags {
 impl ClientInfo {
     /// Whether the client runs on the machine whose port it has connected to.
     pub fn is_on_this_machine(&self) -> bool {
-        let from = self.address.ip();
-        from.to_canonical().is_loopback() || from == self.local_address.ip()
+        self.own_ip().is_some_and(|from| from.to_canonical().is_loopback() || from == self.local_address.ip())
+    }
+
+    /// The IP address that the client has connected from. It is not known for the client of a proxy.
+    pub fn own_ip(&self) -> Option<IpAddr> {
+        self.service.proxy.get().is_none().then(|| self.address.ip())
     }
 
     /// Resets the idle time when the client has sent or received bytes without completing a command.

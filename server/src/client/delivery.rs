@@ -40,6 +40,10 @@ const SETTLED_SLOTS_MAX: usize = 32;
 const REMEMBERED_MS: u64 = 30_000;
 const REMEMBERED_MAX: usize = 16_384;
 
+/// [`Ticket::holder`] for the clients of all proxies. No member knows whether a proxy runs, so such a ticket
+/// expires only when it is not renewed.
+pub const PROXY_HOLDER: u32 = u32::MAX;
+
 fn is_at_least_once(key: &[u8], config: &Config) -> bool {
     config.at_least_once_keys.iter().any(|pattern| glob::matches(pattern.as_bytes(), key))
 }
@@ -288,6 +292,19 @@ impl Deliveries {
         }
     }
 
+    /// As [`Self::post`], for a proxy, which may repeat a report without end. The report is dropped if much
+    /// work is pending. Its elements are then at worst delivered again.
+    pub fn post_from_proxy(&self, fate: Fate, ticket: Ticket) {
+        const PENDING_BYTES_MAX: usize = 32 << 20;
+        let pending = self.pending.lock();
+        let count =
+            pending.notices.len() + pending.received.get(&ticket.slot()).map_or(0, |(_, all)| all.len());
+        drop(pending);
+        if count.saturating_mul(size_of::<Ticket>() + ticket.key.len()) <= PENDING_BYTES_MAX {
+            self.post(fate, [ticket]);
+        }
+    }
+
     /// Removes and returns the tickets of `client` that are now confirmed. A new request from the client
     /// shows that it has received the earlier replies.
     #[inline]
@@ -408,4 +425,19 @@ pub fn count_in_flight(store: &Store) -> u64 {
 /// The slots that have elements in flight.
 pub fn slots_in_flight(store: &Store) -> impl Iterator<Item = SlotId> + '_ {
     store.slots().counts(DatabaseId::IN_FLIGHT).keys.occupied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_that_repeats_a_report_takes_limited_memory() {
+        let key = vec![0; 1 << 20].into();
+        let ticket =
+            Ticket { key, database: 0, is_from_right: false, holder: 0, issuer: 0, number: 0, count: 1 };
+        let deliveries = Deliveries::default();
+        (0..40).for_each(|_| deliveries.post_from_proxy(Fate::Held, ticket.clone()));
+        assert_eq!(deliveries.pending.lock().notices.len(), 32);
+    }
 }

@@ -38,7 +38,7 @@ pub use file::{ConfigError, ConfigErrors, Invocation, Line, Source};
 pub use key_events::KeyEvents;
 pub use replica_set::check_replica_set_name;
 pub use setting_types::{
-    AllowedFrom, AppendFsync, CertificateUser, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy,
+    AllowedFrom, AppendFsync, CertificateUser, EndpointType, FileMode, LogFormat, LogLevel, MaxmemoryPolicy,
     MemoryShare, OutputLimit, OutputLimits, RdbFormat, TlsAuthClients, WriteAck,
 };
 pub use settings::{BUS_PORT_OFFSET, Config};

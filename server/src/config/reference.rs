@@ -33,7 +33,7 @@ is a commented file to start from.
 
 The column *run time* says whether `CONFIG SET` may change the directive. *Protected* directives can be changed only as `enable-protected-configs` allows.
 `CONFIG REWRITE` writes the changed values into the file. `CONFIG GET` supports all directives, including their older names. Both commands omit `cluster-secret`,
-`cluster-secret-previous` and `requirepass-previous`.
+`cluster-secret-previous`, `proxy-secret`, `proxy-secret-previous` and `requirepass-previous`.
 ";
 
 const IGNORED: &str = "

@@ -300,9 +300,9 @@ choice! {
 }
 
 impl AllowedFrom {
-    /// Whether a client at the address `client` is allowed.
-    pub fn allows(self, client: IpAddr) -> bool {
-        self == Self::Yes || self == Self::Local && client.to_canonical().is_loopback()
+    /// Whether a client at the address `client` is allowed. An unknown address is not local.
+    pub fn allows(self, client: Option<IpAddr>) -> bool {
+        self == Self::Yes || self == Self::Local && client.is_some_and(|ip| ip.to_canonical().is_loopback())
     }
 }
 

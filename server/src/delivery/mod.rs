@@ -32,16 +32,16 @@ pub use self::apply::undo_now;
 use self::doubts::Confirmations;
 use self::outboxes::Outboxes;
 use self::sweep::Sweeper;
-use crate::client::delivery::Fate;
+use crate::client::delivery::{Deliveries, Fate};
 use crate::node::Node;
 use crate::platform;
 
 /// Interval between two rounds while there is work, ms. A confirmed ticket waits at least this long for a pop
 /// that deletes its elements in the same record.
-const PERIOD_MS: u64 = 20;
+pub const PERIOD_MS: u64 = 20;
 /// The interval, in ms, at which this node renews the tickets of its own clients, and looks for tickets that
 /// other nodes no longer renew.
-const RENEWAL_MS: u64 = 1000;
+pub const RENEWAL_MS: u64 = 1000;
 /// A node that stops waits at most this long for its clients' receipts, ms.
 const STOP_MS_MAX: u64 = 1000;
 
@@ -159,9 +159,9 @@ pub fn return_at_start(node: &Node) {
     }
 }
 
-/// Called when the node stops. Waits until the clients' receipts are logged or sent to the master, because
-/// their elements would otherwise be delivered again.
-pub async fn finish(node: &Node) {
-    let is_idle = || node.deliveries.is_idle() && node.deliveries.under_way.load(SeqCst) == 0;
+/// Called when a node or a proxy stops. Waits until the clients' receipts are logged or sent to the master,
+/// because their elements would otherwise be delivered again.
+pub async fn finish(deliveries: &Deliveries) {
+    let is_idle = || deliveries.is_idle() && deliveries.under_way.load(SeqCst) == 0;
     platform::within_ms(STOP_MS_MAX, platform::wait_until(PERIOD_MS, is_idle)).await;
 }

@@ -19,7 +19,7 @@ use holdfast_storage::slots::Scratch;
 use holdfast_storage::slots::in_flight::{self, Ticket};
 
 use super::apply::{SlotWork, may_write};
-use crate::client::delivery::{process_of, slots_in_flight};
+use crate::client::delivery::{PROXY_HOLDER, process_of, slots_in_flight};
 use crate::node::Node;
 
 /// A ticket gets at least this many seconds for its renewal.
@@ -68,6 +68,7 @@ impl Sweeper {
         let others = others.filter(|other| !other.myself && other.liveness.health == Health::Fine);
         let mut running: BTreeSet<u32> = others.map(|other| process_of(other.record.incarnation)).collect();
         running.insert(node.deliveries.process.load(Relaxed));
+        running.insert(PROXY_HOLDER);
         self.version = view.map_or(0, |view| view.registry.version);
         let has_changed = running != self.running || self.swept_version != Some(self.version);
         self.running = running;

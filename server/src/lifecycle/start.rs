@@ -36,6 +36,7 @@ use crate::logging;
 use crate::metrics::{self, Endpoints};
 use crate::net::ports::{self, Kind, Place};
 use crate::net::tls::Tls;
+use crate::net::worker::Accepted;
 use crate::net::workers::Workers;
 use crate::net::{listener, unix_socket};
 use crate::node::shutdown::ShutdownRequest;
@@ -534,6 +535,16 @@ pub(crate) fn server_callbacks(
         }),
         accept_server: Arc::new(move |connection| match connection.kind() {
             FrameKind::NodeStats => drop(platform::spawn(endpoints.clone().answer_node(connection))),
+            kind @ (FrameKind::ProxyRoutes | FrameKind::ProxyClients) => {
+                // A proxy that comes before the node has started dials again.
+                let Some(node) = endpoints.node() else { return };
+                let Some(proxy) = service::admit_proxy(&node, connection) else { return };
+                if kind == FrameKind::ProxyRoutes {
+                    platform::spawn(service::report_to_proxy(node, proxy));
+                } else {
+                    give_to_worker(Accepted::Proxy(Box::new(proxy)));
+                }
+            }
             FrameKind::Relatives => {
                 let node = endpoints.node();
                 platform::spawn(async move {
@@ -541,7 +552,7 @@ pub(crate) fn server_callbacks(
                     relatives::meet(&node, connection).await
                 });
             }
-            _ => give_to_worker(connection),
+            _ => give_to_worker(Accepted::Node(Box::new(connection))),
         }),
         apply_registry: Arc::new(move |registry| {
             users.follow_registry(registry);
@@ -568,7 +579,7 @@ pub(crate) async fn stop(node: &Arc<Node>, request: ShutdownRequest) -> Result<(
     }
     node.shutdown.note_closing();
     service::close_clients(node).await;
-    delivery::finish(node).await;
+    delivery::finish(&node.deliveries).await;
     if request.checkpoint {
         graceful_stop::take_last_checkpoint(node).await;
     }
@@ -597,7 +608,8 @@ fn block_on<F: Future>(future: F) -> F::Output {
     runtime.expect("the operating system provides what a runtime needs").block_on(future)
 }
 
-async fn terminated() {
+/// Returns when the process gets SIGTERM or SIGINT.
+pub(crate) async fn terminated() {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate()).expect("SIGTERM can be handled");
     let mut interrupt = signal(SignalKind::interrupt()).expect("SIGINT can be handled");

@@ -36,6 +36,11 @@ pub fn notify_stopping() {
     notify(&[NotifyState::Stopping]);
 }
 
+/// Tells systemd that the process is ready, for a process that is not a node.
+pub fn notify_ready() {
+    notify(&[NotifyState::Ready]);
+}
+
 /// Tells systemd why the node cannot open its data yet.
 pub fn notify_waiting(why: &str) {
     notify(&[NotifyState::Status(why)]);

@@ -43,13 +43,17 @@ pub async fn run(node: Arc<Node>, mut offers: UnboundedReceiver<Offer>, is_spare
         .run_until(async {
             let gate = tokio::task::spawn_local(release_replies(worker.clone()));
             crate::partitioned::hook_into(&worker.node, &mut worker.scratch.borrow_mut());
-            let links = Links::start(&worker);
+            let links = Links::of_worker(&worker);
             while let Some(offer) = if first.is_some() { first.take() } else { offers.recv().await } {
                 let Some(accepted) = offer.take() else { continue };
                 let (stream, client) = match accepted {
                     Accepted::Client { stream, client } => (stream, client),
                     Accepted::Node(connection) if connection.kind() == FrameKind::Clients => {
                         tokio::task::spawn_local(service::host(worker.clone(), *connection));
+                        continue;
+                    }
+                    Accepted::Proxy(proxy) => {
+                        tokio::task::spawn_local(service::host_proxy(worker.clone(), *proxy));
                         continue;
                     }
                     Accepted::Node(connection) => {
@@ -59,12 +63,7 @@ pub async fn run(node: Arc<Node>, mut offers: UnboundedReceiver<Offer>, is_spare
                 };
                 match platform::adopt(stream) {
                     Ok(stream) if client.info.via_service_port => {
-                        tokio::task::spawn_local(service::serve(
-                            worker.clone(),
-                            links.clone(),
-                            stream,
-                            client,
-                        ));
+                        tokio::task::spawn_local(service::serve(links.clone(), stream, client));
                     }
                     Ok(stream) => {
                         tokio::task::spawn_local(connection::serve(worker.clone(), stream, client));

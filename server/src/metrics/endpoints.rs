@@ -43,6 +43,19 @@ impl Reply {
         Self { status, content_type: "text/plain; charset=utf-8", body: format!("{line}\n").into() }
     }
 
+    /// The answer of a health check that fails if there is a reason `why`.
+    pub fn of_check(why: Option<&str>) -> Self {
+        match why {
+            None => Self::plain(StatusCode::OK, "ok"),
+            Some(why) => Self::plain(StatusCode::SERVICE_UNAVAILABLE, why),
+        }
+    }
+
+    /// Metrics in Prometheus's text format, or an error if they could not be encoded.
+    pub fn of_metrics(text: Option<Bytes>) -> Self {
+        Self::of("text/plain; version=0.0.4; charset=utf-8", text)
+    }
+
     fn of(content_type: &'static str, body: Option<Bytes>) -> Self {
         let failed = || Self::plain(StatusCode::INTERNAL_SERVER_ERROR, "the response could not be generated");
         body.map_or_else(failed, |body| Self { status: StatusCode::OK, content_type, body })
@@ -145,10 +158,7 @@ impl Endpoints {
 
     /// Returns the answer to an HTTP GET request for `path`.
     pub(super) async fn get(&self, path: &str) -> Reply {
-        let check = |why: Option<&str>| match why {
-            None => Reply::plain(StatusCode::OK, "ok"),
-            Some(why) => Reply::plain(StatusCode::SERVICE_UNAVAILABLE, why),
-        };
+        let check = Reply::of_check;
         match (path, self.node.get().cloned()) {
             ("/", _) => Reply::of("text/html; charset=utf-8", Some(include_str!("page.html").into())),
             ("/healthz", _) => check(self.why_not_alive()),
@@ -206,7 +216,7 @@ impl Endpoints {
                     let text = own.read(move || prometheus::text(Source::Node(&asked), is_ready)).await;
                     text.unwrap_or_else(|| prometheus::text(Source::Hanging(&node), false))
                 };
-                Reply::of("text/plain; version=0.0.4; charset=utf-8", self.metrics.get(REUSE_MS, make).await)
+                Reply::of_metrics(self.metrics.get(REUSE_MS, make).await)
             }
             ("/state.json", None) => check(Some(LOADING)),
             ("/state.json", Some(node)) => {

@@ -31,6 +31,18 @@ const CONNECTION_MS_MAX: u64 = 15_000;
 const POLICY: &str = "default-src 'none'; connect-src 'self'; img-src data:; script-src 'unsafe-inline'; \
     style-src 'unsafe-inline'; frame-ancestors 'none'";
 
+/// What a process serves on its port for metrics.
+pub trait Paths: Clone + 'static {
+    /// The answer to an HTTP GET request for `path`.
+    fn answer(&self, path: &str) -> impl Future<Output = Reply>;
+}
+
+impl Paths for Arc<Endpoints> {
+    async fn answer(&self, path: &str) -> Reply {
+        self.get(path).await
+    }
+}
+
 /// The host names that are answered. A web site could otherwise point its own host name at this node, and
 /// read the answers in a visitor's browser (DNS rebinding). IP addresses are not open to this attack.
 pub struct KnownHosts(Vec<String>);
@@ -58,7 +70,7 @@ fn host_of(authority: &str) -> Option<String> {
 }
 
 /// Serves these ports for as long as the process runs.
-pub async fn serve(listeners: Vec<Bound>, hosts: KnownHosts, endpoints: Arc<Endpoints>) {
+pub async fn serve(listeners: Vec<Bound>, hosts: KnownHosts, endpoints: impl Paths) {
     let hosts = Arc::new(hosts);
     let tasks = LocalSet::new();
     for listener in listeners {
@@ -67,7 +79,7 @@ pub async fn serve(listeners: Vec<Bound>, hosts: KnownHosts, endpoints: Arc<Endp
     tasks.await;
 }
 
-async fn accept(listener: Bound, hosts: Arc<KnownHosts>, endpoints: Arc<Endpoints>) {
+async fn accept(listener: Bound, hosts: Arc<KnownHosts>, endpoints: impl Paths) {
     let listener = match platform::listen(listener) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "metrics-port accepts no connections"),
@@ -97,7 +109,7 @@ async fn accept(listener: Bound, hosts: Arc<KnownHosts>, endpoints: Arc<Endpoint
     }
 }
 
-async fn answer(stream: TcpStream, hosts: Arc<KnownHosts>, endpoints: Arc<Endpoints>) {
+async fn answer(stream: TcpStream, hosts: Arc<KnownHosts>, endpoints: impl Paths) {
     let service = service_fn(|request: hyper::Request<_>| {
         let endpoints = endpoints.clone();
         // A browser always names the host. Some health checks do not.
@@ -108,7 +120,7 @@ async fn answer(stream: TcpStream, hosts: Arc<KnownHosts>, endpoints: Arc<Endpoi
                     StatusCode::MISDIRECTED_REQUEST,
                     "this node does not know that host name: use the node's IP address, or add the name to metrics-hosts",
                 ),
-                Method::GET | Method::HEAD => endpoints.get(request.uri().path()).await,
+                Method::GET | Method::HEAD => endpoints.answer(request.uri().path()).await,
                 _ => Reply::plain(StatusCode::METHOD_NOT_ALLOWED, "this port is read-only; use GET"),
             };
             Ok::<_, Infallible>(response(reply))

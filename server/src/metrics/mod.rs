@@ -16,5 +16,6 @@ mod endpoints;
 /// Accepts connections, and limits them.
 mod http;
 
-pub use endpoints::Endpoints;
-pub use http::{KnownHosts, serve};
+pub use endpoints::{Endpoints, Reply};
+pub use http::{KnownHosts, Paths, serve};
+pub use prometheus::Families;

@@ -6,7 +6,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use holdfast_net::links::connect::BusConnection;
 use tokio::task::JoinSet;
 
 use super::tls::Tls;
@@ -56,12 +55,12 @@ pub fn bind(addresses: &[String], port: u16, backlog: i32, option: &str) -> Resu
     Ok(listeners)
 }
 
-/// Returns a function that distributes connections from other nodes to the workers in round-robin order.
-pub fn accept_nodes(workers: Arc<Workers>) -> impl Fn(BusConnection) + Send + Sync {
+/// Returns a function that distributes connections from the bus to the workers in round-robin order.
+pub fn accept_nodes(workers: Arc<Workers>) -> impl Fn(Accepted) + Send + Sync {
     let next = AtomicUsize::new(0);
-    move |connection| {
+    move |accepted| {
         // If the node is stopping, the connection is closed.
-        workers.offer(&next, Accepted::Node(Box::new(connection)));
+        workers.offer(&next, accepted);
     }
 }
 
@@ -180,7 +179,8 @@ impl Admission<'_> {
     /// Gives a new connection to a worker, or turns it away. Breaks if the workers have ended.
     pub fn admit(&self, stream: TcpStream, address: SocketAddr, local: SocketAddr) -> ControlFlow<()> {
         let Self { node, tls, workers, is_service_port, turn } = self;
-        match ConnectedClient::admit(node, address, platform::leaves_room_for(&stream, OWN_FILES)) {
+        match ConnectedClient::admit(node, Some(address.ip()), platform::leaves_room_for(&stream, OWN_FILES))
+        {
             Ok(()) => {
                 let now_ms = platform::wall_clock_ms();
                 let info = if *is_service_port {
@@ -213,7 +213,7 @@ impl Admission<'_> {
 }
 
 /// Calls `accept` until it returns a connection.
-pub(super) async fn next_connection<T, F: Future<Output = io::Result<T>>>(accept: impl Fn() -> F) -> T {
+pub async fn next_connection<T, F: Future<Output = io::Result<T>>>(accept: impl Fn() -> F) -> T {
     loop {
         match accept().await {
             Ok(accepted) => return accepted,

@@ -1,7 +1,7 @@
 //! State that a worker's connections share. `lifecycle/worker_loop.rs` runs the worker.
 
 use std::cell::{Cell, RefCell};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use holdfast_net::links::connect::BusConnection;
@@ -9,6 +9,7 @@ use holdfast_net::links::connect::BusConnection;
 use super::rounds::Rounds;
 use crate::client::clients::ClientInfo;
 use crate::node::Node;
+use crate::node::proxies::CountedConnection;
 use crate::platform;
 use crate::request::RunScratch;
 use crate::request::reply_gate::ReplyGate;
@@ -24,6 +25,20 @@ pub enum Accepted {
     },
     /// A connection from another node, which forwards clients or asks for parts of partitioned sorted sets.
     Node(Box<BusConnection>),
+    /// A connection from a proxy, which forwards clients.
+    Proxy(Box<ProxyConnection>),
+}
+
+/// A connection from a proxy that this member has admitted.
+pub struct ProxyConnection {
+    /// The connection. Its peer is the proxy's id.
+    pub connection: BusConnection,
+    /// The address that the proxy has connected from.
+    pub address: SocketAddr,
+    /// The address that the proxy has connected to.
+    pub local_address: SocketAddr,
+    /// The connection's share of the limits for proxies.
+    pub counted: CountedConnection,
 }
 
 /// A client's entry in the node's list of connected clients. Dropping the entry removes the client from the
@@ -45,7 +60,7 @@ impl ConnectedClient {
     ///
     /// # Errors
     /// The error line for a client that is turned away.
-    pub fn admit(node: &Node, address: SocketAddr, has_room: bool) -> Result<(), &'static str> {
+    pub fn admit(node: &Node, address: Option<IpAddr>, has_room: bool) -> Result<(), &'static str> {
         let is_full = !has_room || node.clients.count() as u64 >= node.config.snapshot().maxclients;
         if let Some(refusal) = is_full.then_some(TOO_MANY).or_else(|| protected_mode_refusal(node, address)) {
             node.stats.rejected_connections.add(1);
@@ -56,10 +71,11 @@ impl ConnectedClient {
     }
 }
 
-/// The error line for a client at this address, if protected mode keeps it out.
-pub fn protected_mode_refusal(node: &Node, address: SocketAddr) -> Option<&'static str> {
+/// The error line for a client at this address, if protected mode keeps it out. The address of a proxy's
+/// client is not known.
+pub fn protected_mode_refusal(node: &Node, address: Option<IpAddr>) -> Option<&'static str> {
     let is_protected = node.config.snapshot().protected_mode && node.users.table().default_user().is_open();
-    (is_protected && !address.ip().is_loopback()).then_some(PROTECTED)
+    (is_protected && !address.is_some_and(|ip| ip.is_loopback())).then_some(PROTECTED)
 }
 
 /// The error line for a client for which there is no room.

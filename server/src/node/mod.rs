@@ -41,6 +41,8 @@ mod failover_grace;
 pub(crate) mod readiness;
 /// The shared state of `service-port`, such as the master to which the port forwards clients.
 pub(crate) mod service_state;
+/// What a member keeps for proxies.
+pub(crate) mod proxies;
 /// Asks the node to stop.
 pub(crate) mod shutdown;
 /// Checks that a client's user may run a command, or log in.
@@ -142,6 +144,8 @@ pub struct Node {
     pub ports: ports::Ports,
     /// The shared state of `service-port`, such as the master to which the port forwards clients.
     pub service: ServiceState,
+    /// The state for the proxies that are connected to this member.
+    pub proxies: proxies::Proxies,
     /// Tracks popped list elements until it is decided whether their client has received them, or they must
     /// be put back.
     pub deliveries: Arc<Deliveries>,
@@ -352,6 +356,7 @@ impl Node {
             clients: if snapshot.is_replica_set() { Clients::for_member() } else { Clients::default() },
             ports: ports::Ports::default(),
             service: ServiceState::default(),
+            proxies: proxies::Proxies::new(&snapshot),
             users,
             refusals: Refusals {
                 denials: Denials::default(),

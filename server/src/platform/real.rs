@@ -275,6 +275,11 @@ pub fn leaves_room_for(stream: &TcpStream, count: u64) -> bool {
     most.is_none_or(|most| number + count.min(most / 2) < most)
 }
 
+/// As [`leaves_room_for`], for a connection of the bus.
+pub fn link_leaves_room_for(link: &holdfast_net::platform::OwnedWriteHalf, count: u64) -> bool {
+    leaves_room_for(link.as_ref(), count)
+}
+
 /// Detaches a socket from its runtime. With `tls`, the connection uses TLS from the first byte on.
 ///
 /// # Errors

@@ -146,6 +146,11 @@ pub fn leaves_room_for(_stream: &TcpStream, _count: u64) -> bool {
     true
 }
 
+/// Always `true`, as [`leaves_room_for`].
+pub fn link_leaves_room_for(_link: &holdfast_net::platform::OwnedWriteHalf, _count: u64) -> bool {
+    true
+}
+
 /// Returns the socket unchanged, because a simulated host has only one runtime.
 ///
 /// # Errors

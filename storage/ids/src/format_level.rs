@@ -36,6 +36,8 @@ impl FormatLevel {
     /// Version 1.1: the session notes in the log, and the messages with which a forwarded session is resumed
     /// after an election.
     pub const RESUMED_SESSIONS: Self = Self(2);
+    /// Version 1.1: the members of a replica set accept proxies.
+    pub const PROXIES: Self = Self(2);
     const NEWEST: Self = Self::DOCUMENTS;
     /// The level of the later version that tests simulate.
     pub const PLAYED: Self = Self(Self::NEWEST.0 + 1);

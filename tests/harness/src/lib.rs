@@ -57,6 +57,9 @@ pub mod certificates;
 /// Sends HTTP requests with curl.
 #[cfg(feature = "full")]
 pub mod web;
+/// A proxy in front of a replica set.
+#[cfg(feature = "full")]
+pub mod proxy;
 /// A real Prometheus with the shipped alert rules.
 #[cfg(feature = "full")]
 pub mod prometheus;

@@ -22,7 +22,7 @@ pub type Binary = &'static str;
 
 /// Environment variable that makes a node end when its standard input is closed. `programs/under_test.rs`
 /// implements this.
-const DIE_WITH_STDIN: &str = "HOLDFAST_TEST_DIE_WITH_STDIN";
+pub(crate) const DIE_WITH_STDIN: &str = "HOLDFAST_TEST_DIE_WITH_STDIN";
 
 /// A node. Its directory and port stay when its process ends.
 pub struct Node {

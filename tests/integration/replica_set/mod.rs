@@ -14,6 +14,7 @@ mod continuity;
 mod pops;
 mod failures;
 mod resumed_sessions;
+mod proxy;
 mod sick_members;
 mod clocks;
 mod readiness;

@@ -7,5 +7,6 @@ mod bus_garbage;
 mod bus_without_secret;
 mod client_tls;
 mod garbage;
+mod hostile_proxy;
 mod secrets;
 mod users;

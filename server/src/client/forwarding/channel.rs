@@ -14,10 +14,13 @@ use bytes::{Buf, Bytes};
 use holdfast_lua::scripts::KillTarget;
 use holdfast_net::wire::body;
 use holdfast_net::wire::frame::FrameKind;
+use holdfast_storage::slots::in_flight::Ticket;
 use tokio::sync::Notify;
 
 use super::messages::{CREDIT_BYTES, HEADER_BYTES, Kind, Message, WINDOW_BYTES};
 use super::resume_point::ResumePoint;
+use super::resumption::Mark;
+use super::untrusted::Untrusted;
 use crate::client::clients::ClientInfo;
 
 /// Once a frame has this many bytes, no further message is added to it.
@@ -26,6 +29,8 @@ const FRAME_BYTES: usize = 256 << 10;
 /// keeps more than [`KEPT_BYTES_OF_EACH`] discards its input.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 const KEPT_BYTES_OF_EACH: usize = 64 << 10;
+/// A master does not read a proxy's link while more than this many frames wait to be sent on that link.
+const BACKLOG_FRAMES_MAX: usize = 16;
 
 /// The messages of all channels that are waiting to be sent on one link between two members.
 #[derive(Default)]
@@ -41,12 +46,26 @@ pub struct Outbox {
     is_silent: Cell<bool>,
     /// On the forwarder: the bytes of input that the link's sessions keep for a resumption.
     kept_bytes: Cell<usize>,
+    /// On the master: set if the other end is a proxy.
+    pub untrusted: Option<Untrusted>,
 }
 
 impl Outbox {
     /// The master's outbox for a member.
     pub fn of_master(in_sync: Arc<AtomicBool>) -> Self {
         Self { in_sync: Some(in_sync), ..Self::default() }
+    }
+
+    /// The master's outbox for a proxy.
+    pub fn for_proxy(untrusted: Untrusted) -> Self {
+        Self { untrusted: Some(untrusted), ..Self::default() }
+    }
+
+    /// Whether the master must stop reading the link. Otherwise a proxy could send requests and credits
+    /// without reading the replies, which would fill the master's memory.
+    #[inline]
+    pub fn is_backlogged(&self) -> bool {
+        self.untrusted.is_some() && self.frames.borrow().len() > BACKLOG_FRAMES_MAX
     }
 
     /// Queues a message.
@@ -243,6 +262,21 @@ impl Channel {
         fits
     }
 
+    /// Sends the ticket for the elements in the reply that has just been sent.
+    pub fn send_ticket(&self, ticket: &Ticket) {
+        let sealed = self.outbox.untrusted.as_ref().map(|proxy| proxy.seal_ticket(ticket));
+        self.send_value(Kind::Ticket, sealed.as_ref().unwrap_or(ticket));
+    }
+
+    /// Sends a mark.
+    #[inline]
+    pub fn send_mark(&self, mut mark: Mark) {
+        if let (Some(details), Some(proxy)) = (&mut mark.details, &self.outbox.untrusted) {
+            proxy.seal_mark(self.client.id, details);
+        }
+        mark.encode(|body| self.send(Kind::Mark, body));
+    }
+
     // ---- for a resumption ----
 
     /// Gives the channel a resume point, or takes it away. Returns the previous one.
@@ -318,13 +352,16 @@ impl Channel {
         self.awaits_reply.set(false);
         state.received.push(bytes, frame);
         state.wake();
-        state.last.is_none() && state.received.len() + state.taken <= WINDOW_BYTES
+        let window =
+            if self.outbox.untrusted.is_some() && !state.is_widened { CREDIT_BYTES } else { WINDOW_BYTES };
+        state.last.is_none() && state.received.len() + state.taken <= window
     }
 
     /// [`Kind::Credit`] has arrived.
     pub fn on_credit(&self) {
         let mut state = self.state.borrow_mut();
-        state.credit += CREDIT_BYTES;
+        // Only a hostile proxy gives more credit than the window.
+        state.credit = (state.credit + CREDIT_BYTES).min(WINDOW_BYTES);
         state.wake();
     }
 

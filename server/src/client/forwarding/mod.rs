@@ -9,6 +9,12 @@ pub mod session_state;
 pub mod resumption;
 /// FORMAT: the messages on a link.
 pub mod messages;
+/// FORMAT: what a member tells a proxy about the master.
+pub mod route_report;
+/// FORMAT: encrypts the values that a proxy holds for a master.
+pub(crate) mod seal;
+/// FORMAT: what a master gives to a proxy in place of a value that the proxy must not change.
+pub(crate) mod untrusted;
 /// What a forwarder keeps in order to resume a session.
 pub(crate) mod resume_point;
 /// One client's bytes on a link, with flow control.

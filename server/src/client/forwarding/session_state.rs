@@ -11,6 +11,24 @@ pub enum Start {
     New(Option<Vec<String>>),
     /// The session continues with its state from another member.
     Moved(Box<MovedSession>),
+    /// The state as a proxy holds it. Only a master can read it, and turns it into [`Self::Moved`].
+    Sealed {
+        /// The client's id and its [`MovedSession`].
+        state: ByteBuf,
+        /// Whether [`MovedSession::blocked`] is set.
+        is_blocked: bool,
+    },
+}
+
+impl Start {
+    /// Whether the session's first request was blocked when the session moved.
+    pub fn is_blocked(&self) -> bool {
+        match self {
+            Self::New(_) => false,
+            Self::Moved(session) => session.blocked.is_some(),
+            Self::Sealed { is_blocked, .. } => *is_blocked,
+        }
+    }
 }
 
 /// The state that a connection carries from one master to the next.

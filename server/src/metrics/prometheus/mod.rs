@@ -14,7 +14,7 @@ use holdfast_protocol::node_line::{Fields, parse_fields};
 use holdfast_replication::{Handle, LinkState, OwnPart};
 use holdfast_storage::log::LogHealth;
 
-use self::families::Families;
+pub use self::families::Families;
 use crate::admin::cluster::show;
 use crate::admin::info;
 use crate::admin::info_replication::culprit_name;

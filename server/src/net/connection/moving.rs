@@ -4,12 +4,12 @@ use std::io;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use holdfast_ids::{DatabaseId, Epoch};
-use holdfast_protocol::command_table::resolve;
+use holdfast_protocol::command_table::{CommandId, resolve};
 use holdfast_protocol::resp::Protocol;
 use serde_bytes::ByteBuf;
 
 use super::{Connection, disconnected, observations};
-use crate::acl::User;
+use crate::acl::{Subject, User};
 use crate::client::forwarding::messages::{Carried, MovedLogin, MovedSession, MovedTransaction, Start};
 use crate::client::pubsub::SubscriptionKind;
 use crate::client::session::saved::{REPLY_MODES, login_of, passwords_of, save};
@@ -35,6 +35,7 @@ impl Connection {
             Start::New(names) => {
                 names.iter().for_each(|name| permission::log_in_by_certificate(node, session, name))
             }
+            Start::Sealed { .. } => return Err(disconnected()),
             Start::Moved(moved) => resume(node, session, *moved).await.map_err(|why| {
                 tracing::debug!(
                     client = session.info.id,
@@ -129,9 +130,23 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
         deadline_ms: wait.left_ms.map(|ms| platform::monotonic_ms().saturating_add(ms)),
         arguments: wait.arguments.map(boxed),
     });
+    let observed = moved.observed.unwrap_or_default();
+    let privileges: [(bool, CommandId, &[&[u8]]); 3] = [
+        (observed.is_monitor, CommandId::Monitor, &[b"monitor"]),
+        (observed.tracking.is_some(), CommandId::Client, &[b"client", b"tracking", b"on"]),
+        (moved.no_evict, CommandId::Client, &[b"client", b"no-evict", b"on"]),
+    ];
+    if privileges.into_iter().any(|(is_used, id, args)| is_used && !may_run(session, id, args)) {
+        return Err("the client's user has lost permission for MONITOR, CLIENT TRACKING or CLIENT NO-EVICT");
+    }
     for (kind, names) in SubscriptionKind::ALL.into_iter().zip(&moved.subscriptions) {
         for name in names {
-            if !session.login.user.may_hear(name, kind == SubscriptionKind::Pattern) {
+            let id = match kind {
+                SubscriptionKind::Channel => CommandId::Subscribe,
+                SubscriptionKind::Pattern => CommandId::Psubscribe,
+                SubscriptionKind::ShardChannel => CommandId::Ssubscribe,
+            };
+            if !may_run(session, id, &[id.spec().name.as_bytes(), name]) {
                 return Err("the client's user has lost permission for a subscribed channel");
             }
             if session.subscriptions.add(kind, name) {
@@ -140,7 +155,7 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
         }
     }
     session.share_subscription_counts();
-    observations::resume(node, session, moved.observed.unwrap_or_default()).await?;
+    observations::resume(node, session, observed).await?;
     node.service.arrivals.latest_ms.store(crate::platform::monotonic_ms(), Relaxed);
     let is_late = info.is_awaited() && !node.service.arrivals.count_subscriber(Epoch(moved.epoch));
     if is_late && info.is_subscriber() && !sabotage::is_on(Switch::ArrivalsNotAwaited) {
@@ -153,6 +168,13 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
         node.tracking.invalidate_all(&tracker);
     }
     Ok(())
+}
+
+/// Whether the session's user may run this command now. A proxy can present a state long after the user has
+/// lost the permission for the command that has led to that state.
+fn may_run(session: &Session, id: CommandId, args: &[&[u8]]) -> bool {
+    let subject = Subject { id, spec: id.spec_for(args), args, database: session.database() };
+    session.login.is_authenticated && session.login.user.check(&subject).is_ok()
 }
 
 fn log_in(node: &Node, session: &mut Session, login: &MovedLogin) -> Result<(), &'static str> {

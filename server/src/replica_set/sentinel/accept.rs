@@ -126,7 +126,7 @@ fn admit(port: &Rc<Port>, stream: TcpStream, address: SocketAddr, tls: Option<&T
     let node = &port.node;
     let config = port.node.config.snapshot();
     let refusal = if platform::leaves_room_for(&stream, OWN_FILES) {
-        worker::protected_mode_refusal(node, address)
+        worker::protected_mode_refusal(node, Some(address.ip()))
     } else {
         Some(worker::TOO_MANY)
     };

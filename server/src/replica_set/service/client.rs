@@ -15,20 +15,21 @@ use holdfast_net::wire::body;
 use holdfast_storage::slots::session_notes::SessionId;
 use tokio::io::AsyncReadExt;
 
+use super::forwarder::Forwarder;
 use super::links::{Dialed, Links, OpenChannel};
 use crate::client::clients::ClientInfo;
 use crate::client::delivery::Fate;
 use crate::client::forwarding::channel::{Channel, Last};
-use crate::client::forwarding::messages::{Carried, Kind, Opening, Start};
+use crate::client::forwarding::messages::{Carried, HEADER_BYTES, Kind, Opening, Start};
 use crate::client::forwarding::resume_point::{MasterEnd, ResumePoint};
 use crate::client::forwarding::resumption::Unresumed;
+use crate::client::forwarding::untrusted::PROXY_FRAME_BYTES_MAX;
 use crate::client::stream::{FromClient, ToClient};
 use crate::net::connection;
 use crate::net::worker::{ConnectedClient, Worker};
 use crate::node::service_state::ServiceTarget;
 use crate::platform::{self, ClientStream};
 use crate::request::reply_gate::Outlet;
-use crate::request::resumable::count_unresumed;
 
 /// A client waits for a master for `cluster-node-timeout` plus this many ms.
 pub(super) const ELECTION_MS_MAX: u64 = 5000;
@@ -81,35 +82,47 @@ impl From<Carried> for Travelling {
     }
 }
 
-/// Serves a client of `service-port` until its connection ends. Each pass of the loop runs the session on one
-/// master, until a handover or an election sends the session on to the next master.
-pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, client: ConnectedClient) {
-    let Some((mut input, outlet, start)) = connection::accept(&worker, stream, &client).await else { return };
-    let info = &client.info;
+/// Serves a client of `service-port` until its connection ends.
+pub async fn serve(links: Rc<Links<Worker>>, stream: ClientStream, client: ConnectedClient) {
+    if let Some((input, outlet, start)) = connection::accept(&links.forwarder, stream, &client).await {
+        follow_masters(&links, input, outlet, start).await;
+    }
+}
+
+/// Serves a client until its connection ends. Each pass of the loop runs the session on one master, until a
+/// handover or an election sends the session on to the next master.
+pub async fn follow_masters<F: Forwarder>(
+    links: &Rc<Links<F>>,
+    mut input: FromClient,
+    outlet: Rc<Outlet>,
+    start: Start,
+) {
+    let (forwarder, info) = (&links.forwarder, &outlet.info);
     let mut session = Travelling::from(Carried { start, unread: Vec::new() });
     // Disable the login timeout here: the node that runs the session enforces it.
     info.is_logged_in.store(true, Ordering::Relaxed);
-    while let Some((epoch, link)) =
-        Box::pin(find_master(&worker, &links, &mut input, info, &mut session)).await
-    {
+    while let Some((epoch, link)) = Box::pin(find_master(links, &mut input, info, &mut session)).await {
         let left = match link {
-            None => run_here(&worker, input, &outlet, session).await,
+            None => run_here(forwarder, input, &outlet, session).await,
             Some(link) => {
                 let open = links.open(link, info.clone());
-                let left = forward(&worker, &links, &mut input, &outlet, &open, epoch, session).await;
+                let left = forward(links, &mut input, &outlet, &open, epoch, session).await;
                 left.map(|session| (input, session))
             }
         };
-        let Some(left) = left else { return worker.node.deliveries.end_connection(info).await };
+        let Some(left) = left else { return forwarder.deliveries().end_connection(info).await };
         (input, session) = left;
         info.service.session_epoch.set(None);
         info.is_logged_in.store(true, Ordering::Relaxed);
     }
-    let is_stopping = worker.node.service.service_route.borrow().target == ServiceTarget::STOPPING;
+    let is_stopping = forwarder.route().borrow().target == ServiceTarget::STOPPING;
+    if !is_stopping && !info.has_left() {
+        forwarder.count_abandoned();
+    }
     info.receipts
         .has_ended_in_order
         .store(is_stopping || info.has_left() && !info.killed.load(Ordering::Acquire), Ordering::Relaxed);
-    worker.node.deliveries.end_connection(info).await;
+    forwarder.deliveries().end_connection(info).await;
     if let ToClient::Socket(socket) = &outlet.stream {
         socket.shut_down();
     }
@@ -119,7 +132,7 @@ pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, c
 
 /// Runs the session on this node. Returns the session if it leaves in a handover.
 async fn run_here(
-    worker: &Rc<Worker>,
+    forwarder: &Rc<impl Forwarder>,
     input: FromClient,
     outlet: &Rc<Outlet>,
     Travelling { origin, unread }: Travelling,
@@ -131,8 +144,7 @@ async fn run_here(
             (Carried { start, unread: [point.into_input(), unread].concat() }, Some(resumable))
         }
     };
-    worker.node.clients.await_login(outlet.info.id);
-    let left = connection::run_session(worker.clone(), input, outlet.clone(), carried, resumable).await;
+    let left = forwarder.run_here(input, outlet.clone(), carried, resumable).await;
     left.map(|(input, carried)| (input, carried.into()))
 }
 
@@ -140,22 +152,19 @@ async fn run_here(
 /// and the link to the master unless this node is the master. Returns `None` if no master appeared in time,
 /// or if the client has left. The client's pending requests do not run in that case.
 async fn find_master(
-    worker: &Worker,
-    links: &Rc<Links>,
+    links: &Rc<Links<impl Forwarder>>,
     input: &mut FromClient,
     info: &ClientInfo,
     Travelling { origin, unread }: &mut Travelling,
 ) -> Option<(Epoch, Option<Rc<Dialed>>)> {
-    let node = &worker.node;
-    let mut service_route = node.service.service_route.subscribe();
-    let mut timeout = pin!(platform::sleep_ms(node.config.snapshot().cluster_node_timeout + ELECTION_MS_MAX));
+    let forwarder = &links.forwarder;
+    let mut service_route = forwarder.route().subscribe();
+    let mut timeout = pin!(platform::sleep_ms(forwarder.node_timeout_ms() + ELECTION_MS_MAX));
     // A client may send its commands, half-close, and then read the replies. But a client that half-closes
     // after it has had to wait is assumed to have given up.
     let mut has_hung_up = false;
     let (mut has_waited, lost) = match origin {
-        Origin::Complete(start) => {
-            (matches!(start, Start::Moved(session) if session.blocked.is_some()), None)
-        }
+        Origin::Complete(start) => (start.is_blocked(), None),
         Origin::Interrupted(_, lost) => (true, Some(*lost)),
     };
     loop {
@@ -169,7 +178,7 @@ async fn find_master(
                 ServiceTarget::To(_, epoch) if lost.is_some_and(|lost| lost.excludes(epoch)) => {
                     std::future::pending().await
                 }
-                ServiceTarget::To(master, epoch) if master == node.store.node_id() => Some((epoch, None)),
+                ServiceTarget::To(master, epoch) if forwarder.is(master) => Some((epoch, None)),
                 ServiceTarget::To(master, epoch) => Some((epoch, Some(links.to(master).await?))),
                 _ => std::future::pending().await,
             }
@@ -207,7 +216,7 @@ async fn find_master(
             read = input.read_buf(unread), if may_read => {
                 has_hung_up = read.unwrap_or(0) == 0;
                 if !has_hung_up {
-                    node.deliveries.on_request(info);
+                    forwarder.deliveries().on_request(info);
                 }
             }
         }
@@ -216,14 +225,13 @@ async fn find_master(
 
 /// Opens the session on the master. Returns `None` if that is not possible.
 fn open_session(
-    worker: &Worker,
-    links: &Links,
+    links: &Links<impl Forwarder>,
     channel: &Channel,
     epoch: Epoch,
     origin: Origin,
 ) -> Option<()> {
     let (start, resumable) = match origin {
-        Origin::Complete(start) if !worker.node.resumes_sessions() => (start, None),
+        Origin::Complete(start) if !links.forwarder.resumes_sessions() => (start, None),
         origin => {
             let point = match origin {
                 Origin::Complete(start) => {
@@ -244,17 +252,20 @@ fn open_session(
         }
     };
     let ClientInfo { id, address, local_address, connected_at_ms, .. } = *channel.client;
-    let holder = worker.node.deliveries.process.load(Ordering::Relaxed);
+    let holder = links.forwarder.deliveries().process.load(Ordering::Relaxed);
     let opening =
         Opening { id, address, local_address, connected_at_ms, epoch: epoch.0, start, holder, resumable };
-    channel.send_session(Kind::Open, &body::encode(&opening).ok()?).then_some(())
+    let bytes = body::encode(&opening).ok()?;
+    // A frame that is too long for the master would close the link, and with it all other connections.
+    let is_too_long =
+        matches!(opening.start, Start::Sealed { .. }) && HEADER_BYTES + bytes.len() > PROXY_FRAME_BYTES_MAX;
+    (!is_too_long && channel.send_session(Kind::Open, &bytes)).then_some(())
 }
 
 /// Forwards bytes in both directions between the client and the master. Returns the session if it can
 /// continue on the next master.
 async fn forward(
-    worker: &Worker,
-    links: &Links,
+    links: &Links<impl Forwarder>,
     input: &mut FromClient,
     outlet: &Outlet,
     open: &OpenChannel,
@@ -262,10 +273,10 @@ async fn forward(
     Travelling { origin, unread }: Travelling,
 ) -> Option<Travelling> {
     let channel = &*open.channel;
-    open_session(worker, links, channel, epoch, origin)?;
+    open_session(links, channel, epoch, origin)?;
     channel.unsent.replace(unread.into());
     let mut requests = Requests {
-        worker,
+        forwarder: &*links.forwarder,
         input,
         open,
         ahead: Vec::new(),
@@ -311,7 +322,7 @@ async fn forward(
                 // Subscribers are disconnected by every election, so they are not counted.
                 Err(Unresumed::State) => return None,
                 Err(why) => {
-                    count_unresumed(&worker.node, &outlet.info, why);
+                    links.forwarder.count_unresumed(&outlet.info, why);
                     return None;
                 }
             }
@@ -327,8 +338,8 @@ async fn forward(
 }
 
 /// The direction from the client to the master.
-struct Requests<'a> {
-    worker: &'a Worker,
+struct Requests<'a, F> {
+    forwarder: &'a F,
     input: &'a mut FromClient,
     open: &'a OpenChannel,
     /// Input that was read after the recall. It is kept for the next master.
@@ -346,7 +357,7 @@ struct Requests<'a> {
     sent_last: Option<Kind>,
 }
 
-impl Requests<'_> {
+impl<F: Forwarder> Requests<'_, F> {
     /// Forwards as much of the client's input as the master's flow control allows. Returns `Ready` when the
     /// client was killed.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<()> {
@@ -394,7 +405,7 @@ impl Requests<'_> {
                 channel.awaits_reply.set(true);
                 continue;
             }
-            let mut shared = self.worker.input.borrow_mut();
+            let mut shared = self.forwarder.read_buffer().borrow_mut();
             shared.reserve(READ_BYTES);
             let mut limited = (&mut *shared).limit(room);
             let read = std::task::ready!(pin!(self.input.read_buf(&mut limited)).poll(context));
@@ -404,7 +415,7 @@ impl Requests<'_> {
                 // Before sending the request, tell the master which earlier pops the client has confirmed. If
                 // the request pops again, the master can then delete the confirmed elements in the same log
                 // record.
-                for ticket in self.worker.node.deliveries.take_confirmed(client) {
+                for ticket in self.forwarder.deliveries().take_confirmed(client) {
                     channel.send_value(Kind::Fate, &(Fate::Received, ticket));
                 }
             }
@@ -427,15 +438,15 @@ impl Requests<'_> {
         while channel.may_read_ahead.get() && !self.is_over {
             let bytes = channel.unsent.borrow().len() + self.ahead.len();
             channel.client.memory.query_buffer_bytes.store(bytes, Ordering::Relaxed);
-            if bytes >= self.worker.node.config.snapshot().client_query_buffer_limit {
+            if bytes >= self.forwarder.query_buffer_bytes_max() {
                 break;
             }
-            let mut shared = self.worker.input.borrow_mut();
+            let mut shared = self.forwarder.read_buffer().borrow_mut();
             shared.reserve(READ_BYTES);
             let read = std::task::ready!(pin!(self.input.read_buf(&mut *shared)).poll(context));
             self.is_over = read.unwrap_or(0) == 0;
             if !self.is_over {
-                self.worker.node.deliveries.on_request(&channel.client);
+                self.forwarder.deliveries().on_request(&channel.client);
             }
             self.ahead.extend_from_slice(&shared);
             shared.clear();

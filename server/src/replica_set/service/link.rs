@@ -1,21 +1,20 @@
-//! Reads and writes a link that forwards clients. Both members do that in the same way.
+//! Reads and writes a link that forwards clients. Both ends do that in the same way.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
+use std::task::Poll;
 
 use bytes::Bytes;
 use holdfast_ids::NodeId;
 use holdfast_net::links::connect::{BusConnection, BusReader, BusWriter};
-use holdfast_net::wire::frame::FrameKind;
 
+use super::forwarder::Forwarder;
 use crate::client::forwarding::channel::{Channel, Last, Outbox};
 use crate::client::forwarding::messages::{Kind, Message};
-use crate::cluster::member_stats;
-use crate::node::Node;
-use crate::node::service_state::WorkerBeats;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
@@ -47,16 +46,16 @@ impl Link {
     /// `on_message` gets every message but `Data`, `Credit` and `Alive`, with its frame. Ends all channels.
     pub async fn run(
         &self,
-        node: &Node,
+        forwarder: &impl Forwarder,
         BusConnection { peer, reader, writer, .. }: BusConnection,
         on_message: impl FnMut(Message<'_>, &Bytes) -> Result<(), String>,
     ) -> String {
         let why = tokio::select! {
             biased;
             why = self.write(writer) => why,
-            why = self.read(node, reader, on_message) => why,
-            () = falls_silent(node, peer) => "the other member does not answer".to_owned(),
-            never = self.allow_for_busy_workers(node, peer) => match never {},
+            why = self.read(forwarder, reader, on_message) => why,
+            () = falls_silent(forwarder, peer) => "the other member does not answer".to_owned(),
+            never = self.allow_for_busy_workers(forwarder, peer) => match never {},
         };
         self.channels.borrow().values().for_each(|channel| channel.on_last(Last::Lost));
         why
@@ -78,6 +77,10 @@ impl Link {
                     return error.to_string();
                 }
                 sent = frame;
+                // The link is not read meanwhile, so only this progress shows that the proxy is alive.
+                if self.outbox.is_backlogged() {
+                    self.silent_ms.set(0);
+                }
             }
         }
     }
@@ -85,35 +88,35 @@ impl Link {
     /// Sends `Alive`. Call this once per period. Returns `false` if the link is dead, although its member may
     /// still answer on other links. That happens when a firewall forgets a connection, and TCP takes minutes
     /// to notice.
-    fn keep_alive(&self, node: &Node, has_received: bool) -> bool {
+    fn keep_alive(&self, forwarder: &impl Forwarder, has_received: bool) -> bool {
         if has_received {
             self.silent_ms.set(0);
         }
-        if self.channels.borrow().is_empty() {
+        if self.channels.borrow().is_empty() && !self.outbox.is_backlogged() {
             return true;
         }
         // Only this master can undo a pop whose reply it holds back, so it does not wait until the member is
         // declared failed.
-        let probe_ms_max = node.config.snapshot().replica_lag_max.max(2 * ALIVE_PERIOD_MS);
+        let probe_ms_max = forwarder.probe_ms_max().map_or(u64::MAX, |ms| ms.max(2 * ALIVE_PERIOD_MS));
         for channel in self.channels.borrow().values() {
-            if channel.age_probe(ALIVE_PERIOD_MS) >= Some(probe_ms_max) && !node.is_replica() {
+            if channel.age_probe(ALIVE_PERIOD_MS) >= Some(probe_ms_max) {
                 channel.client.kill();
             }
         }
         self.outbox.put(Message { kind: Kind::Alive, channel: 0, body: &[] });
         // Count periods, not elapsed time, so that a stall of this worker counts as only one period.
         self.silent_ms.set(self.silent_ms.get() + ALIVE_PERIOD_MS);
-        self.silent_ms.get() <= node.config.snapshot().cluster_node_timeout + SILENT_MS_MAX
+        self.silent_ms.get() <= forwarder.node_timeout_ms() + SILENT_MS_MAX
             || sabotage::is_on(Switch::SilentLinkKept)
     }
 
     /// Keeps a silent link for as long as a worker of `member` is busy. Such a worker sends no `Alive`.
-    async fn allow_for_busy_workers(&self, node: &Node, member: NodeId) -> Infallible {
+    async fn allow_for_busy_workers(&self, forwarder: &impl Forwarder, member: NodeId) -> Infallible {
         loop {
             platform::sleep_ms(ASK_AFTER_MS).await;
             if self.silent_ms.get() >= ASK_AFTER_MS
                 && !self.channels.borrow().is_empty()
-                && platform::within_ms(SILENT_MS_MAX, is_busy(node, member)).await == Some(Some(true))
+                && platform::within_ms(SILENT_MS_MAX, forwarder.is_busy(member)).await == Some(true)
             {
                 self.silent_ms.set(0);
             }
@@ -122,24 +125,30 @@ impl Link {
 
     async fn read(
         &self,
-        node: &Node,
+        forwarder: &impl Forwarder,
         mut reader: BusReader,
         mut on_message: impl FnMut(Message<'_>, &Bytes) -> Result<(), String>,
     ) -> String {
         let mut period = pin!(platform::sleep_ms(ALIVE_PERIOD_MS));
         let mut received_bytes = 0;
         loop {
+            let next = async {
+                // No waker is needed: `run` polls this future after each step of `write`.
+                poll_fn(|_| if self.outbox.is_backlogged() { Poll::Pending } else { Poll::Ready(()) }).await;
+                reader.next().await
+            };
             let next = tokio::select! {
                 biased;
-                () = &mut period => {
-                    period.set(platform::sleep_ms(ALIVE_PERIOD_MS));
-                    let before = std::mem::replace(&mut received_bytes, reader.received_bytes());
-                    if self.keep_alive(node, received_bytes > before) {
-                        continue;
-                    }
-                    return format!("nothing was received on the link for {} ms", self.silent_ms.get());
+                () = &mut period => None,
+                next = next => Some(next),
+            };
+            let Some(next) = next else {
+                period.set(platform::sleep_ms(ALIVE_PERIOD_MS));
+                let before = std::mem::replace(&mut received_bytes, reader.received_bytes());
+                if self.keep_alive(forwarder, received_bytes > before) {
+                    continue;
                 }
-                next = reader.next() => next,
+                return format!("nothing was received on the link for {} ms", self.silent_ms.get());
             };
             let frame = match next {
                 Ok(Some(frame)) => frame,
@@ -177,17 +186,10 @@ impl Link {
     }
 }
 
-/// Asks `member` whether one of its workers is busy. The member's bus answers, not a worker, so no command
-/// can delay the answer.
-async fn is_busy(node: &Node, member: NodeId) -> Option<bool> {
-    let mut connection = node.replica_set()?.dial_server(member, FrameKind::NodeStats).await.ok()?;
-    Some(member_stats::ask(&mut connection).await?.contains_key(WorkerBeats::BUSY_FIELD))
-}
-
 /// Returns when the member stops answering. It first waits until the member counts as answering, because a
 /// member that has just come back may still count as silent although its link works.
-async fn falls_silent(node: &Node, member: NodeId) {
-    let mut service_route = node.service.service_route.subscribe();
+async fn falls_silent(forwarder: &impl Forwarder, member: NodeId) {
+    let mut service_route = forwarder.route().subscribe();
     for is_silent in [false, true] {
         // Cannot fail: the node owns the sender.
         service_route

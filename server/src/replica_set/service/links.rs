@@ -14,10 +14,11 @@ use std::sync::atomic::Ordering;
 use holdfast_ids::{Incarnation, NodeId};
 use holdfast_lua::scripts::KillTarget;
 use holdfast_net::wire::body;
-use holdfast_net::wire::frame::FrameKind;
+use holdfast_storage::slots::in_flight::Ticket;
 use holdfast_storage::standby::format::Position;
 use tokio::sync::watch;
 
+use super::forwarder::Forwarder;
 use super::link::Link;
 use crate::client::clients::ClientInfo;
 use crate::client::delivery::Fate;
@@ -34,9 +35,10 @@ const DIAL_AGAIN_MS: u64 = 50;
 /// Time between two checks whether a replaced link still has clients.
 const CHECK_PERIOD_MS: u64 = 1000;
 
-/// The links of one worker.
-pub struct Links {
-    node: Arc<Node>,
+/// The links of one worker, or of a proxy.
+pub struct Links<F> {
+    /// The thread that the links belong to.
+    pub forwarder: Rc<F>,
     by_member: RefCell<BTreeMap<NodeId, Rc<Dialed>>>,
     channels_opened: Cell<u64>,
     /// The newest position that a master has sent. All notes of a new session will lie after it.
@@ -44,7 +46,7 @@ pub struct Links {
 }
 
 /// A link that this worker has dialed.
-pub(super) struct Dialed {
+pub struct Dialed {
     link: Link,
     /// The number of the newest long script that had been announced when the link was dialed.
     long_script: u64,
@@ -54,6 +56,16 @@ pub(super) struct Dialed {
     pub start: Cell<Incarnation>,
     /// Whether a session has left the link in order to be resumed on another master.
     has_lost_session: Cell<bool>,
+}
+
+impl Dialed {
+    /// Tells the master what has happened to the elements of a ticket.
+    pub fn send_fate(&self, fate: Fate, ticket: &Ticket) {
+        // Encoding into memory does not fail.
+        if let Ok(body) = body::encode(&(fate, ticket)) {
+            self.link.outbox.put(Message { kind: Kind::Fate, channel: 0, body: &body });
+        }
+    }
 }
 
 /// An open channel. Dropping it closes the channel and removes it from its link.
@@ -89,16 +101,10 @@ impl OpenChannel {
     }
 }
 
-impl Links {
+impl Links<Worker> {
     /// Creates the worker's links. Must be called on the worker's thread.
-    pub fn start(worker: &Worker) -> Rc<Self> {
-        let node = worker.node.clone();
-        let links = Rc::new(Self {
-            node,
-            by_member: RefCell::default(),
-            channels_opened: Cell::new(0),
-            position: Cell::new(None),
-        });
+    pub fn of_worker(worker: &Rc<Worker>) -> Rc<Self> {
+        let links = Self::new(worker.clone());
         if worker.node.config.snapshot().service_port != 0 {
             tokio::task::spawn_local(links.clone().dial_successors());
         }
@@ -108,19 +114,31 @@ impl Links {
         }
         links
     }
+}
+
+impl<F: Forwarder> Links<F> {
+    /// Creates the links of `forwarder`, of which none is dialed yet.
+    pub fn new(forwarder: Rc<F>) -> Rc<Self> {
+        Rc::new(Self {
+            forwarder,
+            by_member: RefCell::default(),
+            channels_opened: Cell::new(0),
+            position: Cell::new(None),
+        })
+    }
 
     /// Dials the successor as soon as a handover begins, so that the handshake is done before it becomes
     /// master.
-    async fn dial_successors(self: Rc<Self>) {
-        let mut service_route = self.node.service.service_route.subscribe();
+    pub async fn dial_successors(self: Rc<Self>) {
+        let mut service_route = self.forwarder.route().subscribe();
         while service_route.changed().await.is_ok() {
             let successor = service_route.borrow_and_update().successor;
-            successor.filter(|member| *member != self.node.store.node_id()).map(|member| self.dialed(member));
+            successor.filter(|member| !self.forwarder.is(*member)).map(|member| self.dialed(member));
         }
     }
 
     /// The link to this member, once the link is up. Returns `None` if the member could not be dialed.
-    pub(super) async fn to(self: &Rc<Self>, member: NodeId) -> Option<Rc<Dialed>> {
+    pub async fn to(self: &Rc<Self>, member: NodeId) -> Option<Rc<Dialed>> {
         let dialed = self.dialed(member);
         let is_up = *dialed.is_up.subscribe().wait_for(Option::is_some).await.ok()?;
         is_up?.then_some(dialed)
@@ -135,7 +153,7 @@ impl Links {
     }
 
     fn dialed(self: &Rc<Self>, member: NodeId) -> Rc<Dialed> {
-        let long_script = *self.node.service.long_script.borrow();
+        let long_script = *self.forwarder.long_script().borrow();
         let dial = || {
             let dialed = Rc::new(Dialed {
                 link: Link::default(),
@@ -165,7 +183,7 @@ impl Links {
     /// Returns when a long script was announced and the link has no more clients. Until then, this function
     /// passes a SCRIPT KILL from the link's clients to the master on a new link.
     async fn until_needless(self: &Rc<Self>, member: NodeId, old: &Rc<Dialed>) {
-        let mut announced = self.node.service.long_script.subscribe();
+        let mut announced = self.forwarder.long_script().subscribe();
         // Cannot fail: the node owns the sender.
         announced.wait_for(|number| *number != old.long_script).await.map(drop).ok();
         self.by_member.borrow_mut().retain(|_, dialed| !Rc::ptr_eq(dialed, old));
@@ -193,8 +211,7 @@ impl Links {
     }
 
     async fn run(&self, member: NodeId, Dialed { link, is_up, start, has_lost_session, .. }: &Dialed) {
-        let Some(set) = self.node.replica_set() else { return };
-        let connection = match set.dial_server(member, FrameKind::Clients).await {
+        let connection = match self.forwarder.dial(member).await {
             Ok(connection) => connection,
             Err(why) => {
                 tracing::debug!(%member, why, "clients cannot be forwarded");
@@ -204,7 +221,7 @@ impl Links {
         start.set(connection.start);
         is_up.send_replace(Some(true));
         let began_ms = platform::monotonic_ms();
-        let ended = link.run(&self.node, connection, |message, frame| {
+        let ended = link.run(&*self.forwarder, connection, |message, frame| {
             let last = match message.kind {
                 Kind::Return => Last::Return(frame.slice_ref(message.body)),
                 Kind::Close => {
@@ -239,7 +256,7 @@ impl Links {
                 }
                 Kind::Ticket => {
                     let ticket = body::decode(message.body).map_err(|error| error.to_string())?;
-                    let deliveries = &self.node.deliveries;
+                    let deliveries = self.forwarder.deliveries();
                     match link.channel_of(message).filter(|channel| !channel.has_ended()) {
                         Some(channel) => {
                             deliveries.add_ticket(&channel.client, ticket, Some(channel.received_bytes()))

@@ -12,12 +12,13 @@ use std::sync::atomic::Ordering;
 
 use holdfast_cluster::gossip::view::{DownReason, Health, ShardRoute, View};
 use holdfast_ids::{Epoch, NodeId};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::client::ELECTION_MS_MAX;
 use super::succession::{self, MOVE_MS_MAX};
 use super::{dotnet, hosting};
-use crate::client::clients::ClientInfo;
+use crate::client::clients::{ClientInfo, Clients};
 use crate::cluster::route;
 use crate::node::Node;
 use crate::node::service_state::{ServiceRoute, ServiceTarget};
@@ -190,10 +191,10 @@ fn change_target(
             tracing::warn!(why, "service-port is closed");
             return disconnect(node, |of| of <= epoch);
         }
-        (_, ServiceTarget::Waiting) if shard.electing => return interrupt(node, |of| of <= epoch),
+        (_, ServiceTarget::Waiting) if shard.electing => return interrupt(&node.clients, |of| of <= epoch),
         // Interrupt only the sessions of this epoch. The others wait for the next master, which may still
         // count as unresponsive if it has just restarted.
-        (_, ServiceTarget::Waiting) => interrupt(node, |of| of == epoch),
+        (_, ServiceTarget::Waiting) => interrupt(&node.clients, |of| of == epoch),
         _ if shard.master != node.store.node_id() => arrivals.follow(epoch),
         (ServiceTarget::To(predecessor, _), _)
             if predecessor != shard.master && !sabotage::is_on(Switch::ArrivalsNotAwaited) =>
@@ -213,7 +214,7 @@ fn change_target(
         platform::spawn_in(opening, dotnet::announce_master(node.clone()));
     }
     if matches!(before, ServiceTarget::To(_, earlier) if earlier < epoch) {
-        recall_own(node, |of| of < epoch);
+        recall_own(&node.clients, |of| of < epoch);
         let node = node.clone();
         platform::spawn(async move {
             platform::sleep_ms(MOVE_MS_MAX).await;
@@ -233,17 +234,16 @@ fn disconnect(node: &Node, is_over: impl Fn(Epoch) -> bool) {
 
 /// Ends each session that is bound to the master of an epoch for which `is_over` returns true. The session's
 /// forwarder, which may be this member, then tries to resume the session on the next master.
-fn interrupt(node: &Node, is_over: impl Fn(Epoch) -> bool) {
-    for client in node.clients.all().iter().filter(|client| client.service.session_epoch.interrupt(&is_over))
-    {
+pub fn interrupt(clients: &Clients, is_over: impl Fn(Epoch) -> bool) {
+    for client in clients.all().iter().filter(|client| client.service.session_epoch.interrupt(&is_over)) {
         if client.service.is_forwarded.load(Ordering::Relaxed) { client.wake.send() } else { client.kill() }
     }
 }
 
 /// Moves sessions to the next master. This applies to the clients that are connected directly to this member,
 /// and whose session is bound to an epoch for which `is_over` returns true.
-fn recall_own(node: &Node, is_over: impl Fn(Epoch) -> bool) {
-    let clients = node.clients.all();
+pub fn recall_own(clients: &Clients, is_over: impl Fn(Epoch) -> bool) {
+    let clients = clients.all();
     clients.iter().filter(|client| client.socket.get().is_some()).for_each(|client| client.recall(&is_over));
 }
 
@@ -292,18 +292,29 @@ async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
 /// Called when the member stops: closes `service-port`, and closes each client between two commands. So every
 /// request has either been answered or not run.
 pub async fn close_clients(node: &Node) {
-    if node.replica_set().is_none() {
-        return;
+    if node.replica_set().is_some() {
+        close_between_commands(&node.clients, &node.service.service_route, Some(node)).await;
     }
-    let of_service_port = || node.clients.all().into_iter().filter(|client| client.via_service_port);
+}
+
+/// As [`close_clients`], when a proxy stops.
+pub async fn close_clients_of_proxy(clients: &Clients, route: &watch::Sender<ServiceRoute>) {
+    close_between_commands(clients, route, None).await;
+}
+
+/// `host` is the node, if this process can host sessions.
+async fn close_between_commands(clients: &Clients, route: &watch::Sender<ServiceRoute>, host: Option<&Node>) {
+    let of_service_port = || clients.all().into_iter().filter(|client| client.via_service_port);
     let is_moving = |client: Arc<ClientInfo>| {
         client.service.session_epoch.epoch().is_none() || client.service.session_epoch.is_recalled()
     };
     let all_moved = platform::wait_until(CHECK_PERIOD_MS / 10, || !of_service_port().any(is_moving));
     platform::within_ms(QUIET_TIMEOUT_MS, all_moved).await;
-    node.service.service_route.send_modify(|service_route| service_route.target = ServiceTarget::STOPPING);
+    route.send_modify(|service_route| service_route.target = ServiceTarget::STOPPING);
     // After a handover, do not close forwarded sessions: the members that forward them recall them.
-    let is_to_close = |client: &Arc<ClientInfo>| client.socket.get().is_some() || !node.is_replica();
+    let is_to_close = |client: &Arc<ClientInfo>| {
+        client.socket.get().is_some() || host.is_some_and(|node| !node.is_replica())
+    };
     // When one connection of a Celery worker closes, the worker drops its other connections, and with them a
     // job that BRPOP has just delivered. So before closing any connection, withhold new jobs and leave time
     // to confirm the last ones. That time starts only when the master answers, because the master can hold a
@@ -316,6 +327,7 @@ pub async fn close_clients(node: &Node) {
         let all_have_last_job = async {
             let have_answers = || !of_service_port().filter(is_to_close).any(awaits_master);
             platform::wait_until(CHECK_PERIOD_MS / 10, have_answers).await;
+            let Some(node) = host else { return };
             let is_hosted = |client: &Arc<ClientInfo>| !client.service.is_forwarded.load(Ordering::Relaxed);
             for client in of_service_port().filter(is_to_close).filter(is_hosted) {
                 hosting::wait_for_last_job(node, &client).await;

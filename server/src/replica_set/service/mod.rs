@@ -9,8 +9,14 @@
 //!
 //! Modules in layer order, lowest first.
 
+/// What forwarding needs from a member or a proxy.
+mod forwarder;
+/// Admits proxies, and tells them where the master is.
+mod proxy_reports;
 /// Reads and writes a link.
 mod link;
+/// Checks what a proxy says about its clients.
+mod proxy_sessions;
 /// The master's side of a link: runs the sessions of forwarded clients.
 mod hosting;
 /// A worker's links to other members.
@@ -28,9 +34,12 @@ mod master_watch;
 /// Finds out whether this member can forward its clients.
 mod path_test;
 
-pub use client::serve;
-pub use hosting::host;
+pub use client::{follow_masters, serve};
+pub use forwarder::Forwarder;
+pub use hosting::{host, host_proxy};
 pub use links::Links;
 pub use long_script::announce_long_script;
-pub use master_watch::{close_clients, watch_master};
+pub use master_watch::{close_clients, close_clients_of_proxy, interrupt, recall_own, watch_master};
 pub use path_test::test_path_to_master;
+pub use proxy_reports::{admit_proxy, report_to_proxy};
+pub use succession::MOVE_MS_MAX;

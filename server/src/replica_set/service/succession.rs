@@ -22,7 +22,7 @@ const CHECK_PERIOD_MS: u64 = 1;
 /// Interval between two checks for disconnected subscribers.
 const RECOUNT_PERIOD_MS: u64 = 10;
 /// A recalled session that has not left after this many ms is closed: its client is not reading replies.
-pub(super) const MOVE_MS_MAX: u64 = 10_000;
+pub const MOVE_MS_MAX: u64 = 10_000;
 
 /// Sends the scripts and the number of moving sessions to the successor in the handover that ends `epoch`. If
 /// this fails, the successor begins after a timeout.

@@ -15,7 +15,6 @@ use crate::client::clients::ClientInfo;
 use crate::client::delivery::{Deliveries, Taken};
 use crate::client::forwarding::channel::Channel;
 use crate::client::forwarding::journal::{Journal, Unsent};
-use crate::client::forwarding::messages::Kind;
 use crate::client::forwarding::resumption::Confirmation;
 use crate::client::stream::ToClient;
 use crate::platform::probe::SocketProbe;
@@ -440,7 +439,7 @@ impl Outlet {
             && let Some(journal) = &mut output.journal
         {
             while let Some(mark) = journal.take_due_mark(sent.0) {
-                mark.encode(|body| channel.send(Kind::Mark, body));
+                channel.send_mark(mark);
             }
         }
         count
@@ -451,7 +450,7 @@ impl Outlet {
         match &self.stream {
             ToClient::Socket(_) => self.info.receipts.on_reply_written(),
             ToClient::Forwarded(channel) => {
-                self.info.receipts.take_oldest().inspect(|ticket| channel.send_value(Kind::Ticket, ticket));
+                self.info.receipts.take_oldest().inspect(|ticket| channel.send_ticket(ticket));
             }
         }
     }

@@ -25,8 +25,8 @@
 //! Both sides refuse an incarnation that is not the real node's (`start_book.rs`).
 //!
 //! A proxy dials in the same way, but proves `proxy-secret`, and the two roles are "holdfast proxy: dialer\0"
-//! and "holdfast proxy: listener\0". The connection's kind decides which secrets and roles count. A proxy's id
-//! is a random number that only the members learn. Its Welcome has no member key.
+//! and "holdfast proxy: listener\0". The connection's kind decides which secrets and roles count. A proxy's
+//! id is a random number that only the members learn. Its Welcome has no member key.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
