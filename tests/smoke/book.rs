@@ -1,5 +1,5 @@
-//! Types the tutorial and the README's commands into a shell that has no other program than holdfast, and
-//! compares the screen with the page.
+//! Types the tutorial and the README's commands into a shell that has only holdfast and a few standard
+//! programs, and compares the screen with the page.
 
 use std::process::Command;
 
@@ -12,7 +12,9 @@ use holdfast_test_support::wait::{TIMEOUT, wait_for};
 use crate::{SMALL_LOG, SUITE};
 
 /// The ports of `holdfast up --replica-set`.
-const PORTS: std::ops::Range<u16> = 7000..7009;
+const PORTS: std::ops::Range<u16> = 7000..7010;
+/// The programs that the pages use besides holdfast.
+const PROGRAMS: [&str; 4] = ["cat", "head", "tail", "yes"];
 /// Where the tutorial's reader works.
 const FOLDER: &str = "/home/ada/tutorial";
 /// How `up` lists the options that this test adds.
@@ -33,7 +35,7 @@ fn the_pages_about_documents_and_agents_print_what_they_show() {
 #[test]
 fn the_commands_of_the_readme_print_what_it_shows() {
     let readme = include_str!("../../README.md").replace("target/debug/holdfast", "holdfast");
-    follow(&readme.replace("cargo run --", "holdfast"), 5);
+    follow(&readme.replace("cargo run --", "holdfast"), 4);
 }
 
 /// A shell in an empty folder. Its nodes are stopped when it is dropped.
@@ -59,6 +61,11 @@ impl Drop for Shell {
 fn follow(page: &str, at_least: usize) {
     let shell = Shell(tempfile::tempdir().unwrap(), free_ports(PORTS.len() as u16));
     std::os::unix::fs::symlink(SUITE.binary, shell.0.path().join("holdfast")).unwrap();
+    for name in PROGRAMS {
+        let path = std::env::var_os("PATH").unwrap();
+        let program = std::env::split_paths(&path).map(|folder| folder.join(name)).find(|it| it.exists());
+        std::os::unix::fs::symlink(program.expect(name), shell.0.path().join(name)).unwrap();
+    }
     let folder = shell.0.path().canonicalize().unwrap().display().to_string();
     let moved = |port: u16| (shell.1 + port - PORTS.start).to_string();
     let marked =
@@ -84,9 +91,9 @@ fn follow(page: &str, at_least: usize) {
         } else {
             line.to_owned()
         };
-        let is_exact = line.starts_with("holdfast cli");
+        let is_exact = line.contains("holdfast cli");
         // A person types more slowly than a failover ends, so these commands may be repeated.
-        let may_repeat = is_exact || line.starts_with("holdfast status");
+        let may_repeat = line.starts_with("holdfast cli") || line.starts_with("holdfast status");
         wait_for(&line, TIMEOUT, || {
             screen = shell.run(&line).replace(&folder, FOLDER);
             screen = screen.replace(ADDED_OPTIONS, "");

@@ -4,7 +4,7 @@ use clap::Command;
 
 /// For each command, by the words that name it: command lines without the name of the program.
 const EXAMPLES: &[(&str, &[&str])] = &[
-    ("", &["up --replica-set --detach", "cli --port 7003 set greeting hello", "status"]),
+    ("", &["up --replica-set --detach", "cli --port 7009 set greeting hello", "status"]),
     ("up", &["up --replica-set", "up --masters 4 --detach -- --maxmemory 1gb"]),
     ("down", &["down --dir data"]),
     ("cli", &["cli --node 10.0.0.1:6379 set greeting hello", "cli --node rediss://app@db.example.com:6379"]),

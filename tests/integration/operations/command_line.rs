@@ -148,7 +148,8 @@ fn up_replaces_a_lost_directory_and_status_sees_that_over_tls() {
         "{up} --replica-set --port {port} -- {tls} --wal-segment-size 8mb {}",
         MEDIUM_TIMERS.join(" ")
     ));
-    assert_has(&welcome.unwrap(), &["rediss://"]);
+    let welcome = welcome.unwrap();
+    assert!(welcome.contains("rediss://") && !welcome.contains("proxy"), "{welcome}");
     let service = format!("--port {} --cacert {files}/ca.crt", port + 4);
     wait_for("a write", TIMEOUT, || tool(&format!("cli {service} set key value")).err());
     local.kill(port);

@@ -299,7 +299,7 @@ fn create_succeeds_again_only_when_all_members_are_well() {
 #[test]
 fn up_starts_a_replica_set_that_comes_back_with_its_data() {
     let mut local = holdfast_harness::local_cluster::LocalCluster::new(SUITE.binary);
-    local.first_port = free_ports(9);
+    local.first_port = free_ports(10);
     let (dir, port) = (&local.dir, local.first_port);
     let up = |option: &str| tool(&format!("up{option} --detach --dir {dir} --port {port}"));
     let ask = |port: u16, args: &[&str]| holdfast_harness::client::Client::connect(port).unwrap().call(args);
@@ -307,13 +307,21 @@ fn up_starts_a_replica_set_that_comes_back_with_its_data() {
     for (option, why) in [("--witness yes", "for every node"), ("--replica-set main", "put it before --")] {
         assert_has(&tool(&format!("up --detach --dir {dir} --port {port} -- {option}")).unwrap_err(), &[why]);
     }
-    let url = format!("redis://127.0.0.1:{}/0", port + 3);
+    let url = format!("redis://127.0.0.1:{}/0", port + 9);
     assert_has(
         &up(" --replica-set").unwrap(),
         &[&url, &format!("127.0.0.1:{}; the master's name is main", port + 8)],
     );
     assert!(ask(port, &["MSET", "a", "1", "b", "2"]).is_ok());
-    assert_has(&tool(&format!("down --dir {dir}")).unwrap(), &["3 nodes stopped"]);
+    assert_eq!(ask(port + 9, &["GET", "a"]).flat(), "1");
+    assert_has(&up("").unwrap_err(), &["run already"]);
+    // A further `up` starts a proxy that has ended, although all nodes run.
+    let proxy = std::fs::read_to_string(format!("{dir}/proxy.pid")).unwrap();
+    assert!(std::process::Command::new("kill").args(["-KILL", &proxy]).status().unwrap().success());
+    holdfast_test_support::wait::wait_until("up to start the proxy", || up("").is_ok());
+    assert_eq!(ask(port + 9, &["GET", "b"]).flat(), "2");
+    assert_has(&tool(&format!("down --dir {dir}")).unwrap(), &["3 nodes and the proxy stopped"]);
+    assert!(std::net::TcpStream::connect(("127.0.0.1", port + 9)).is_err(), "the proxy still listens");
     assert_has(&up(" --masters 3").unwrap_err(), &["holds the replica set main"]);
     tool(&format!("up --detach --dir {dir}")).unwrap();
     assert_eq!(ask(port + 5, &["MGET", "a", "b"]).flat(), "1 2");

@@ -10,7 +10,8 @@ use crate::client::login::Login;
 #[derive(Args)]
 pub struct UpArguments {
     /// Start a replica set instead of a cluster: three members that look like one Redis. The three ports
-    /// after their data ports forward to the master, and the next three answer as Sentinels
+    /// after their data ports forward to the master, the next three answer as Sentinels, and the next one
+    /// belongs to a proxy, which keeps connections open when a member crashes
     #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "main")]
     #[arg(value_parser = |name: &str| holdfast_server::config::check_replica_set_name(name).map(|()| name.to_owned()))]
     pub(super) replica_set: Option<String>,

@@ -10,10 +10,11 @@ use super::cluster_file::LocalClusterConfig;
 use super::connect::set_login;
 use super::options::kept_password;
 use super::processes::{TIMEOUT, ask_all_to_stop, is_our_node, running_nodes, terminate};
+use super::proxy::LocalProxy;
 use crate::print::{counted, print_line};
 use crate::wait::wait_until;
 
-/// Stops the nodes of a cluster that runs in the background.
+/// Stops the nodes of a cluster that runs in the background, and the proxy of a replica set.
 ///
 /// # Errors
 /// When there is no cluster in the directory, or a node does not stop.
@@ -22,12 +23,20 @@ pub fn down(arguments: &DownArguments) -> Result<()> {
     let config = LocalClusterConfig::load(dir)?
         .with_context(|| format!("{} holds no cluster (no cluster.json)", dir.display()))?;
     set_login(&arguments.login, kept_password(dir));
-    print_line(format!("{} stopped", counted(stop_all(dir, &config)? as u64, "node")));
+    print_line(format!("{} stopped", stop_all(dir, &config)?));
     Ok(())
 }
 
+/// Stops all processes that run in the directory now. Returns a text that names them.
+pub(super) fn stop_all(dir: &Path, config: &LocalClusterConfig) -> Result<String> {
+    // The proxy stops first, so that its clients still get their last replies from the master.
+    let proxy = LocalProxy::of(dir, config).map_or(Ok(false), |proxy| proxy.stop());
+    let nodes = counted(stop_nodes(dir, config)? as u64, "node");
+    Ok(if proxy? { format!("{nodes} and the proxy") } else { nodes })
+}
+
 /// Stops all nodes that run in the directory now, whichever `up` has started them. Returns their number.
-pub(super) fn stop_all(dir: &Path, config: &LocalClusterConfig) -> Result<usize> {
+fn stop_nodes(dir: &Path, config: &LocalClusterConfig) -> Result<usize> {
     let running = running_nodes(dir, config);
     ask_all_to_stop(&config.host, &running);
     for (&port, &pid) in &running {

@@ -8,12 +8,14 @@ mod arguments;
 mod cluster_file;
 /// Connects to the nodes.
 mod connect;
-/// The nodes' options and secret.
+/// The nodes' options and secrets.
 mod options;
 /// Output for the user.
 mod terminal;
 /// The nodes as processes.
 mod processes;
+/// The proxy of a replica set.
+mod proxy;
 /// Waits until the cluster serves.
 mod readiness;
 /// `holdfast down`.
@@ -35,8 +37,9 @@ use crate::print::print_line;
 use cluster_file::{LocalClusterConfig, check_layout, config_for};
 use connect::{login, set_login};
 use down::stop_all;
-use options::{changed_names, has_tls, keep_options, kept_options, merge, password, secret};
+use options::{changed_names, defaults, has_tls, keep_options, kept_options, merge, password, proxy_secret};
 use processes::{LocalCluster, LocalNode, Process, running_nodes};
+use proxy::LocalProxy;
 use readiness::{wait_until_joined, wait_until_serves};
 use terminal::{Progress, print_welcome};
 
@@ -89,31 +92,27 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         ensure!(running.len() < ports.len(), "{lost}");
         print_line(lost);
     }
+    let configuration = defaults(&arguments.dir, &config)? + &options;
+    let proxy = LocalProxy::of(&arguments.dir, &config).zip(proxy_secret(&configuration));
+    let proxy_port = proxy.as_ref().map(|(proxy, _)| proxy.port);
+    let proxy_to_start = proxy.filter(|(proxy, _)| !proxy.is_running());
     // An `up` that was killed may have left its nodes running, but not yet joined.
     ensure!(
-        running.len() < ports.len() || !config.formed || arguments.replace_lost,
+        running.len() < ports.len() || !config.formed || arguments.replace_lost || proxy_to_start.is_some(),
         "all nodes of this cluster run already (holdfast status, holdfast down)"
     );
     for &port in ports.iter().filter(|port| !running.contains_key(port)) {
-        for taken in [port, port + 10_000].into_iter().chain(config.set_ports(port).into_iter().flatten()) {
-            if let Err(error) = try_port(&config.host, taken) {
-                match error.kind() {
-                    ErrorKind::AddrInUse => {
-                        bail!("port {taken} is taken, and not by a node of this cluster; use another --port")
-                    }
-                    _ => bail!(
-                        "cannot listen on {}:{taken}: {error}; is --host an address of this machine?",
-                        config.host
-                    ),
-                }
-            }
+        for needed in [port, port + 10_000].into_iter().chain(config.set_ports(port).into_iter().flatten()) {
+            check_port(&config.host, needed)?;
         }
+    }
+    if let Some((proxy, _)) = &proxy_to_start {
+        check_port(&config.host, proxy.port)?;
     }
     if !config.formed {
         config.save(&arguments.dir)?;
     }
     handle_interrupt()?;
-    let configuration = secret(&arguments.dir)? + &options;
     if !config.formed && arguments.login.password.is_some() && password(&configuration).is_none() {
         print_line(
             "warning: --password only sets the password that this command logs in with. To give the nodes a password, add: -- --requirepass PASSWORD",
@@ -151,10 +150,14 @@ anyhow!("{error:#}\nThe change of {changed} is kept for later runs. If that chan
         wait_until_joined(&config, &ports, &progress)?;
     }
     wait_until_serves(&mut cluster, &config, &mut ports, &progress)?;
+    if let Some((proxy, secret)) = &proxy_to_start {
+        progress.show("starting the proxy");
+        proxy.start(secret)?;
+    }
     progress.done();
     // Release the lock, so that a second `up` can restart a node from now on.
     drop(lock);
-    print_welcome(&config, &ports, arguments, has_tls(&options));
+    print_welcome(&config, &ports, proxy_port, arguments, has_tls(&options));
     if arguments.detach {
         cluster.detached = true;
         ensure!(failed.is_empty(), "the cluster serves, but the nodes on ports {failed:?} do not answer");
@@ -225,6 +228,16 @@ fn start_nodes(
     ensure!(failed.len() < ports.len() - running.len() || !running.is_empty(), "no node has started");
     cluster.unanswering = cluster.nodes.extract_if(.., |node| failed.contains(&node.port)).collect();
     Ok(cluster)
+}
+
+/// Checks that a port is free, and explains what to do if it is not.
+fn check_port(host: &str, port: u16) -> Result<()> {
+    try_port(host, port).map_err(|error| match error.kind() {
+        ErrorKind::AddrInUse => {
+            anyhow!("port {port} is taken, and not by a node of this cluster; use another --port")
+        }
+        _ => anyhow!("cannot listen on {host}:{port}: {error}; is --host an address of this machine?"),
+    })
 }
 
 /// Checks that a node could listen on a port. A process that has just ended may hold it a moment longer.

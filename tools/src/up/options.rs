@@ -1,9 +1,10 @@
-//! The configuration that all nodes start with: the cluster's secret, and the options that `up` was given,
+//! The configuration that all nodes start with: the cluster's secrets, and the options that `up` was given,
 //! now or earlier.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -13,25 +14,45 @@ use holdfast_server::config::{Invocation, SharedConfig};
 use holdfast_server::platform::replace_file;
 use holdfast_storage::platform::random;
 
+use super::cluster_file::LocalClusterConfig;
+
 /// File in the cluster's directory with the options that the nodes were last started with.
 const OPTIONS: &str = "options.conf";
 
-/// The configuration line with the cluster's secret, which is made at the first start. It is not passed on
-/// the command line, where every user of this machine could read it.
-pub(super) fn secret(dir: &Path) -> Result<String> {
+/// The first lines of each node's configuration. The user's options follow, and can override them.
+pub(super) fn defaults(dir: &Path, config: &LocalClusterConfig) -> Result<String> {
+    if config.replica_set.is_none() {
+        return secrets(dir, &["cluster-secret"]);
+    }
+    let secrets = secrets(dir, &["cluster-secret", "proxy-secret"])?;
+    // A proxy's clients never count as local, so protected mode would refuse them. On a loopback address that
+    // mode protects nothing, because only this machine can reach the nodes and the proxy.
+    let is_loopback = config.host.parse().is_ok_and(|host: IpAddr| host.is_loopback());
+    Ok(if is_loopback { secrets + "protected-mode no\n" } else { secrets })
+}
+
+/// The configuration lines with these secrets, each of which is made when it is first needed. They are not
+/// passed on the command line, where every user of this machine could read them.
+fn secrets(dir: &Path, names: &[&str]) -> Result<String> {
     let path = dir.join("cluster-secret.conf");
-    if !path.exists() {
+    let mut text = match fs::read_to_string(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            "# Made by holdfast up; all nodes of this cluster share these lines.\n".to_owned()
+        }
+        read => read.with_context(|| format!("cannot read {}", path.display()))?,
+    };
+    let missing = Vec::from_iter(names.iter().filter(|name| value_of(name, &text).is_none()));
+    for name in &missing {
         let mut secret = [0; 32];
         random::fill(&mut secret).context("cannot create a secret")?;
         let secret: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
-        let text = format!(
-            "# Made by holdfast up; all nodes of this cluster share this secret.\n\
-                 cluster-secret {secret}\n"
-        );
+        text = format!("{}\n{name} {secret}\n", text.trim_end());
+    }
+    if !missing.is_empty() {
         // Only this user can read the new file.
         replace_file(&path, text.as_bytes()).with_context(|| format!("cannot write {}", path.display()))?;
     }
-    fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+    Ok(text)
 }
 
 /// Keeps the nodes' options for the next start. Only this user can read them.
@@ -145,6 +166,12 @@ pub(super) fn password(configuration: &str) -> Option<String> {
     value_of("requirepass", configuration)
 }
 
+/// The secret to start a proxy with, or `None` if no proxy is wanted. Nodes with TLS get no proxy, because
+/// the proxy's port would be a way in without TLS.
+pub(super) fn proxy_secret(configuration: &str) -> Option<String> {
+    value_of("proxy-secret", configuration).filter(|_| !has_tls(configuration))
+}
+
 pub(super) fn has_tls(configuration: &str) -> bool {
     value_of("tls-port", configuration).is_some_and(|port| port != "0")
 }
@@ -197,6 +224,26 @@ mod tests {
         let kept = "user CN=alice on\nclient-output-buffer-limit normal 0 0 0 pubsub 1mb 0 0\n";
         let given = "--user CN=bob on --client-output-buffer-limit normal 1mb 0 0";
         assert!(merged(kept, &[], given).unwrap().0.starts_with(kept));
+    }
+
+    #[test]
+    fn a_directory_from_before_the_proxy_keeps_its_secret_and_gets_one_for_the_proxy() {
+        let (dir, both) = (tempfile::tempdir().unwrap(), ["cluster-secret", "proxy-secret"]);
+        let old = secrets(dir.path(), &both[..1]).unwrap();
+        let new = secrets(dir.path(), &both).unwrap();
+        assert!(new.starts_with(&old) && proxy_secret(&new).is_some_and(|secret| !old.contains(&secret)));
+        assert_eq!(secrets(dir.path(), &both).unwrap(), new);
+    }
+
+    #[test]
+    fn protected_mode_stays_on_where_other_machines_can_connect() {
+        for (host, mode) in [("127.0.0.1", Some("no")), ("192.0.2.1", None), ("0.0.0.0", None)] {
+            let dir = tempfile::tempdir().unwrap();
+            let config = serde_json::json!({"version": 1, "host": host, "first_port": 7000, "masters": 1,
+                "replicas": 2, "replica_set": "main", "formed": true});
+            let lines = defaults(dir.path(), &serde_json::from_value(config).unwrap()).unwrap();
+            assert_eq!(value_of("protected-mode", &lines).as_deref(), mode, "{host}");
+        }
     }
 
     #[test]

@@ -258,7 +258,7 @@ pub(super) fn terminate(pid: u32) -> Result<()> {
     let pid = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw).context("not a process id")?;
     match rustix::process::kill_process(pid, rustix::process::Signal::TERM) {
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-        Err(error) => Err(error).context("cannot stop a node"),
+        Err(error) => Err(error).with_context(|| format!("cannot stop process {}", pid.as_raw_nonzero())),
     }
 }
 
@@ -279,7 +279,12 @@ fn running_node(dir: &Path, port: u16) -> Option<u32> {
 /// Whether this process is still the node on this port. Process IDs are used again, so its command line is
 /// checked.
 pub(super) fn is_our_node(pid: u32, port: u16) -> bool {
+    has_option(pid, "--port", &port.to_string())
+}
+
+/// Whether this process runs, and has this option on its command line.
+pub(super) fn has_option(pid: u32, name: &str, value: &str) -> bool {
     let Ok(command_line) = fs::read(format!("/proc/{pid}/cmdline")) else { return false };
     let words: Vec<&[u8]> = command_line.split(|&byte| byte == 0).collect();
-    words.windows(2).any(|pair| pair[0] == b"--port" && pair[1] == port.to_string().as_bytes())
+    words.windows(2).any(|pair| pair[0] == name.as_bytes() && pair[1] == value.as_bytes())
 }

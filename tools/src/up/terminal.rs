@@ -43,6 +43,7 @@ impl Progress {
 pub(super) fn print_welcome(
     config: &LocalClusterConfig,
     ports: &[u16],
+    proxy_port: Option<u16>,
     arguments: &UpArguments,
     has_tls: bool,
 ) {
@@ -65,13 +66,14 @@ pub(super) fn print_welcome(
                 ports.map(|ports| address_text(&config.host, ports[kind])).collect::<Vec<_>>().join(" ")
             };
             let (scheme, login) = if has_tls { ("rediss", " --cacert FILE") } else { ("redis", "") };
-            print_line(format!("connect:  {scheme}://{}/0", address_text(&config.host, service)));
+            let entry = address_text(&config.host, proxy_port.unwrap_or(service));
+            print_line(format!("connect:  {scheme}://{entry}/0"));
+            if proxy_port.is_some() {
+                print_line(format!("proxy:    {entry}; its connections survive the crash of any member"));
+            }
             print_line(format!("service:  {}; each forwards to the master", all(0)));
             print_line(format!("sentinel: {}; the master's name is {name}", all(1)));
-            print_line(format!(
-                "prompt:   holdfast cli --node {}{login}",
-                address_text(&config.host, service)
-            ));
+            print_line(format!("prompt:   holdfast cli --node {entry}{login}"));
         }
         None => print_line(format!(
             "connect:  holdfast cli --node {node}, or redis-cli -c -h {} -p {first}",
