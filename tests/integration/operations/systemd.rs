@@ -78,7 +78,9 @@ fn a_lone_cluster_node_notifies_systemd_when_it_is_ready_and_when_it_stops() {
 
 #[test]
 fn systemd_analyze_rates_the_units_exposure_as_ok() {
-    ["holdfast@.service", "holdfast-standby.service"].into_iter().for_each(assert_little_exposed);
+    ["holdfast@.service", "holdfast-standby.service", "holdfast-proxy.service"]
+        .into_iter()
+        .for_each(assert_little_exposed);
 }
 
 /// When the installed package's script fails, dpkg asks that of the incoming package instead.

@@ -111,6 +111,7 @@ fn timed_from_the_package_to_tls_users_and_alerts_and_the_data_outlast_the_packa
     });
     println!("from apt install to alerts: {:?}", stopwatch.elapsed());
     scenario.run_a_standby();
+    scenario.run_a_proxy();
 
     holdfast_harness::notices::assert_complete(&testbed.machines[0].root().join("usr/share/doc/holdfast"));
     let manuals = "test -s /usr/share/man/man1/holdfast-cluster-create.1.gz && grep -q accept-loss /usr/share/bash-completion/completions/holdfast";
@@ -118,7 +119,8 @@ fn timed_from_the_package_to_tls_users_and_alerts_and_the_data_outlast_the_packa
     testbed.on(A, "apt purge --yes holdfast").expect("purged");
     let left = "ls /etc/systemd/system/*.wants; systemctl list-units --plain --state=active";
     let left = testbed.on(A, left).expect("they are listed");
-    assert!(!left.contains("holdfast@") && !left.contains("holdfast-standby"), "{left}");
+    let units = ["holdfast@", "holdfast-standby", "holdfast-proxy"];
+    assert!(!units.iter().any(|unit| left.contains(unit)), "{left}");
     let again = "apt install --yes ./holdfast_1.1.0_amd64.deb && systemctl start holdfast@7000 holdfast@7001";
     testbed.on(A, again).expect("it is back, with its data and its secret");
     testbed.wait_until_whole().expect("the same nodes are members again");
@@ -203,6 +205,27 @@ END
             self.testbed.on(A, &check).err().map(|error| format!("{error:#}"))
         });
         self.testbed.on(A, "systemctl stop lone").expect("it stops");
+    }
+
+    /// The packaged unit, with the packaged example of its settings, forwards to a replica set of one member.
+    fn run_a_proxy(&self) {
+        let start = "set -e
+            systemd-run --unit member holdfast server --port 7300 --dir /root/member --replica-set main \
+                --service-port 7301 --requirepass password --cluster-secret of-members --proxy-secret of-proxies
+            socket='--unixsocket /run/holdfast-proxy/redis.sock --unixsocketperm 666'
+            sed \"/^HOLDFAST_OPTIONS/s|=.*|=--member 127.0.0.1:17300 $socket|; s/^#\\(HOLDFAST_PROXY_SECRET=\\)/\\1of-proxies/\" \
+                /usr/share/holdfast/replica-set/proxy.env | install -m 600 /dev/stdin /etc/holdfast/proxy.env
+            systemctl enable --now --no-block holdfast-proxy";
+        self.testbed.on(A, start).expect("the service starts");
+        // The first command fails once the member has its slots.
+        let check = "export REDISCLI_AUTH=password; redis-cli -p 7300 cluster addslotsrange 0 16383; \
+             systemctl is-active holdfast-proxy && redis-cli set key hello && \
+             redis-cli -s /run/holdfast-proxy/redis.sock get key | grep hello || \
+             ! journalctl --no-pager -u holdfast-proxy -u member >&2";
+        wait_for("the proxy to forward", TIMEOUT, || {
+            self.testbed.on(A, check).err().map(|error| format!("{error:#}"))
+        });
+        self.testbed.on(A, "systemctl stop member").expect("it stops");
     }
 
     fn assert_shards_are_spread(&self) {
