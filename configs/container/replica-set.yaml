@@ -1,5 +1,5 @@
 # A replica set on one machine, for trying holdfast and developing against it. It survives the loss of a container, but not of the machine.
-# docs/start/containers.md lists the commands. In this network, a:6379, b:6379 and c:6379 all forward to the master.
+# docs/start/containers.md lists the commands. Applications in this network connect to proxy:6379.
 x-member: &member
   image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.1.0}
   restart: unless-stopped
@@ -8,6 +8,7 @@ x-member: &member
   read_only: true
   environment:
     HOLDFAST_CLUSTER_SECRET: ${HOLDFAST_SECRET:?make one with openssl rand -hex 32}
+    HOLDFAST_PROXY_SECRET: ${HOLDFAST_PROXY_SECRET:?make another one with openssl rand -hex 32}
     HOLDFAST_REQUIREPASS: ${HOLDFAST_PASSWORD:?choose a password}
 
 services:
@@ -15,8 +16,8 @@ services:
     <<: *member
     command: server /etc/holdfast/holdfast.conf --replica-set main --service-port 6379 --sentinel-port 26379 --cluster-announce-ip a
     volumes: ["a:/data"]
-    # The ports for clients on the host machine and for the live page.
-    ports: ["127.0.0.1:${HOLDFAST_SERVICE_PORT:-6379}:6379", "127.0.0.1:${HOLDFAST_PAGE_PORT:-9000}:9000"]
+    # The port for the live page.
+    ports: ["127.0.0.1:${HOLDFAST_PAGE_PORT:-9000}:9000"]
   b:
     <<: *member
     command: server /etc/holdfast/holdfast.conf --replica-set main --service-port 6379 --sentinel-port 26379 --cluster-announce-ip b
@@ -25,6 +26,16 @@ services:
     <<: *member
     command: server /etc/holdfast/holdfast.conf --replica-set main --service-port 6379 --sentinel-port 26379 --cluster-announce-ip c
     volumes: ["c:/data"]
+  # Keeps its clients' connections open when a member fails.
+  proxy:
+    image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.1.0}
+    restart: unless-stopped
+    read_only: true
+    command: proxy --member a:17000,b:17000,c:17000 --listen 0.0.0.0:6379
+    environment:
+      HOLDFAST_PROXY_SECRET: ${HOLDFAST_PROXY_SECRET:?make another one with openssl rand -hex 32}
+    # The port for clients on the host machine.
+    ports: ["127.0.0.1:${HOLDFAST_SERVICE_PORT:-6379}:6379"]
   # Forms the replica set at the first start. On later starts, this service changes nothing.
   create:
     image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.1.0}
