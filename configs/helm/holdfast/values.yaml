@@ -19,6 +19,20 @@ oneMachine: false
 # (docs/operations/runbook/majority-lost.md).
 recover: ""
 
+# The proxy runs as a sidecar in each pod of an application, and keeps its connections open when a member fails (docs/start/kubernetes.md).
+# It works only with a replica set.
+proxy:
+  # The name of a Secret that you have created, with the key "proxy-secret". Applications' pods read it, so do not use the Secret above.
+  # With "", the members accept no proxy.
+  secret: ""
+  # While you change to another Secret, name the old one here. Proxies that still have the old one are accepted until you clear this value.
+  previousSecret: ""
+  # The application connects to this port on 127.0.0.1.
+  port: 6379
+  metricsPort: 9379
+  resources:
+    requests: {cpu: 100m, memory: 64Mi}
+
 # A sharded cluster has masters x (1 + replicas) pods. The cluster is created during installation. Before you lower these numbers, drain
 # and remove the last pods. Otherwise the upgrade is rejected.
 masters: 3
@@ -53,8 +67,8 @@ tlsSecret: ""
 # The key in tlsSecret that holds the certificate authority, which the chart's jobs need. Use "" for a public authority.
 tlsAuthority: ca.crt
 
-# Only holdfast's nodes can reach each other's bus port. Each of the two lists is the "from" field of a NetworkPolicy rule. By default, they
-# allow all pods in this namespace.
+# Only holdfast's nodes can reach the bus port, and with proxy.secret also the clients. Each of the two lists is the "from" field of a
+# NetworkPolicy rule. By default, they allow all pods in this namespace.
 networkPolicy:
   enabled: true
   clients: [{podSelector: {}}]

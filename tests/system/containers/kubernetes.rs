@@ -55,6 +55,7 @@ fn timed_no_acknowledged_write_is_lost_whatever_happens_under_real_kubelets() {
     release.scale_up_and_down();
     release.act("an upgrade", |it| it.run(&format!("{UPGRADE} --wait --set image={NEWER_IMAGE}")));
     release.mistype_a_setting();
+    release.kill_the_master_behind_a_sidecar();
     release.change_both_secrets();
     release.run_out_of_memory();
     release.lose_two_volumes();
@@ -330,6 +331,41 @@ impl Release {
             writers.stop();
             it.kubernetes.script(&["on", &machine[1..]]).expect("it starts");
         });
+    }
+
+    /// An application with the proxy as its sidecar waits in BRPOP while the master's process is killed.
+    fn kill_the_master_behind_a_sidecar(&mut self) {
+        let steps = shell_blocks(pages(&PAGES), "Add the proxy");
+        self.act("a secret for proxies", |it| it.run(&steps[0]));
+        // The image has no other program than holdfast, so the application is `holdfast cli`.
+        let cli = format!("holdfast cli --port 6379 --password {}", self.password);
+        self.run(&format!(
+            "kubectl create deployment web --image {IMAGE} -- {cli} brpop jobs 0; {}",
+            steps[1]
+        ));
+        let on_a_member = format!("kubectl exec shop-0 -- {cli}");
+        wait_for("the application to wait for a job", LONG, || {
+            Some(self.ask(&format!("{on_a_member} info clients")))
+                .filter(|it| !it.contains("blocked_clients:1"))
+        });
+        let pod = self.ask(
+            "kubectl get pods --selector app=web --sort-by .metadata.creationTimestamp -o name | tail -n 1",
+        );
+        // `holdfast cli` ends if its connection is closed, and Kubernetes would then restart it.
+        let restarts = format!("kubectl get {pod} -o jsonpath={{.status.containerStatuses[0].restartCount}}");
+        let (before, master) = (self.ask(&restarts), self.master());
+        self.act("a killed master", |it| {
+            it.run(&format!("(grep -lsz ^POD_NAME={master}$ /proc/[0-9]*/environ || true) | cut -d / -f 3 | xargs kill -KILL"));
+        });
+        assert_eq!(self.ask(&restarts), before, "the application's connection was closed");
+        self.run(&format!("{on_a_member} lpush jobs mail"));
+        wait_for("the application to get its job", LONG, || {
+            let log = self
+                .kubernetes
+                .run(&format!("kubectl logs {pod} -c holdfast; kubectl logs {pod} -c holdfast --previous"));
+            Some(log.unwrap_or_else(|text| text)).filter(|log| !log.contains("mail"))
+        });
+        self.run("kubectl delete deployment web");
     }
 
     fn change_both_secrets(&mut self) {

@@ -69,6 +69,7 @@ impl Podman {
             .env("CONTAINERS_CONF", self.folder.join("containers.conf"))
             .env("CONTAINERS_STORAGE_CONF", self.folder.join("storage.conf"))
             .envs([("HOLDFAST_SECRET", SECRET), ("HOLDFAST_PASSWORD", PASSWORD)])
+            .env("HOLDFAST_PROXY_SECRET", "a secret of the proxies")
             .env("HOLDFAST_PAGE_PORT", self.page_port.to_string())
             .output()
             .expect("env starts");
@@ -177,7 +178,7 @@ fn compose(podman: &Podman) {
 }
 
 /// The compose file of a replica set: any member forwards clients to the master, and names the master on its
-/// Sentinel port.
+/// Sentinel port. The host's port belongs to the proxy, so it outlasts any member.
 fn compose_replica_set(podman: &Podman) {
     let port = ports::free_port();
     let up = format!(
@@ -197,6 +198,7 @@ fn compose_replica_set(podman: &Podman) {
         Some(error)
     });
     podman.run(&["podman", "rm", "--force", "--time", "0", "set_a_1"]);
+    wait_for_keys(&[([127, 0, 0, 1], port).into()], &[], "GET before:#", "kept");
     let other = podman.addresses(&["set_b_1".to_owned()])[0].ip();
     wait_for_keys(&[(other, 6379).into()], &[], "GET before:#", "kept");
     let mut sentinel = Client::connect(SocketAddr::new(other, 26379)).expect("a connection");
@@ -234,6 +236,22 @@ fn chart_of_replica_set(podman: &Podman, helm: &str) {
     for name in ["create", "check-settings", "shrink", "check-restart"] {
         assert_ne!(job(&newer, name)["metadata"]["name"], job(&objects, name)["metadata"]["name"]);
     }
+}
+
+/// With `proxy.secret` the members accept proxies, and the sidecar gets no other secret.
+fn chart_of_proxy(podman: &Podman, helm: &str) {
+    let objects = chart(podman, helm, "--is-upgrade=false", "proxy.secret=new,proxy.previousSecret=old");
+    let of_kind = |kind: &str| objects.iter().find(|it| it["kind"] == kind).expect("it is in the chart");
+    let variables = &of_kind("StatefulSet")["spec"]["template"]["spec"]["containers"][0]["env"];
+    for (name, secret) in [("HOLDFAST_PROXY_SECRET", "new"), ("HOLDFAST_PROXY_SECRET_PREVIOUS", "old")] {
+        let wanted =
+            json!({"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": "proxy-secret"}}});
+        assert!(variables.as_array().expect("variables").contains(&wanted), "{variables}");
+    }
+    assert!(of_kind("NetworkPolicy").to_string().contains(r#"{"port":26379},{"port":17000}"#));
+    let patch = of_kind("ConfigMap")["data"]["patch"].as_str().expect("a text");
+    assert!(patch.contains("--member=shop-2.default.svc:17000"), "{patch}");
+    assert!(patch.matches("secretKeyRef").count() == 1 && patch.contains("key: proxy-secret"), "{patch}");
 }
 
 fn job<'o>(objects: &'o [Value], name: &str) -> &'o Value {
@@ -409,6 +427,7 @@ fn timed_all_containers_are_replaced_at_once_and_serve_their_data_at_new_address
     notices::assert_complete(&copy);
     chart(&podman, &helm, "--is-upgrade=false", "replicaSet=,replicas=2");
     chart_of_replica_set(&podman, &helm);
+    chart_of_proxy(&podman, &helm);
     chart_of_standby(&podman, &helm);
     compose_replica_set(&podman);
     podman.remove_all();

@@ -43,6 +43,13 @@ holdfast/conf: | {{- include "holdfast.conf" . | nindent 2 }}
 - {name: HOLDFAST_CLUSTER_SECRET_PREVIOUS, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: cluster-secret}}}
 - {name: HOLDFAST_REQUIREPASS_PREVIOUS, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: password}}}
 {{- end }}
+{{- /* The parentheses allow `proxy` to be missing, as it is when --reuse-values upgrades a release from before the proxy. */}}
+{{- with (.Values.proxy).secret }}
+- {name: HOLDFAST_PROXY_SECRET, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: proxy-secret}}}
+{{- end }}
+{{- with (.Values.proxy).previousSecret }}
+- {name: HOLDFAST_PROXY_SECRET_PREVIOUS, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: proxy-secret}}}
+{{- end }}
 {{- end }}
 
 {{- define "holdfast.mounts" -}}

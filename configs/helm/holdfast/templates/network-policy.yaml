@@ -19,7 +19,7 @@ spec:
             matchLabels: {{- include "holdfast.jobs" . | nindent 14 }}
     {{- /* A rule with an empty list would allow traffic from everywhere. */}}
     {{- with .Values.networkPolicy.clients }}
-    - ports: [{port: 7000}{{ if $.Values.replicaSet }}, {port: 6379}, {port: 26379}{{ end }}]
+    - ports: [{port: 7000}{{ if $.Values.replicaSet }}, {port: 6379}, {port: 26379}{{ end }}{{ if ($.Values.proxy).secret }}, {port: 17000}{{ end }}]
       from: {{ toJson . }}
     {{- end }}
     {{- with .Values.networkPolicy.metrics }}
