@@ -133,7 +133,7 @@ fn the_whole_vocabulary_is_answered_as_by_a_lone_node_under_faults() {
 #[test]
 fn sessions_survive_elections_and_each_request_runs_once() {
     // Four consecutive seeds lose a master in every way.
-    run_seeds_of(ELECTIONS, "sessions_survive", 6, Coverage::missing_in_elections);
+    run_seeds_of(ELECTIONS, "sessions_survive", 4, Coverage::missing_in_elections);
 }
 
 #[test]

@@ -50,6 +50,8 @@ pub enum Finding {
     Transactions,
     /// A request that was sent once has run twice.
     RanTwice,
+    /// A read shows a write that its client has sent after it, as if the read had run a second time.
+    ReadRanAgain,
     /// A client got another reply than a request has when it runs once, in its place.
     WrongReply,
     /// A request has run and got no answer, although no member has crashed.
@@ -113,6 +115,7 @@ impl Finding {
             Self::Archive => "the archive",
             Self::Transactions => "transactions over several lists",
             Self::RanTwice => "a request ran twice",
+            Self::ReadRanAgain => "a read shows a later write",
             Self::WrongReply => "a reply is wrong",
             Self::Unanswered => "a request ran without an answer",
             Self::ErrorReply => "a plain client got an error",

@@ -119,8 +119,10 @@ pub const ALL: [Sabotage; 69] = [
     broken(Switch::SearchesNotGated, ScriptedScenario::SetFailovers, 64, Finding::Search).last_seen_at(16),
     broken(Switch::UnbuiltIndexSearched, ScriptedScenario::SetHandovers, 12, Finding::Search),
     broken(Switch::PopsNotKeptInFlight, ScriptedScenario::SetFailovers, 6, Finding::Jobs),
-    broken(Switch::SessionNotesLeftOut, ScriptedScenario::SetElections, 6, Finding::RanTwice),
-    broken(Switch::NotedReadsRunAgain, ScriptedScenario::SetElections, 6, Finding::WrongReply),
+    broken(Switch::SessionNotesLeftOut, ScriptedScenario::SetElections, 12, Finding::RanTwice)
+        .last_seen_at(2),
+    broken(Switch::NotedReadsRunAgain, ScriptedScenario::SetElections, 12, Finding::ReadRanAgain)
+        .last_seen_at(2),
     broken(Switch::LastReplicaDropped, ScriptedScenario::BothReplicasPaused, 6, Finding::OneCopy),
     broken(Switch::WritersNotSlowed, ScriptedScenario::BulkOverSlowLink, 2, Finding::Backlog),
     broken(Switch::MinimumOnlyAtAdmission, ScriptedScenario::OnlyReplicaPaused, 2, Finding::OneCopy),

@@ -34,6 +34,8 @@ enum Wanted {
     Exactly(Reply),
     /// The new value of a counter. A higher value shows that an increment has run twice.
     Incremented(i64),
+    /// The value of a counter. A higher value shows that the read has run after a later increment.
+    Read(i64),
     /// The reply to HELLO, which contains numbers that the client cannot know.
     Greeting,
 }
@@ -81,6 +83,11 @@ fn simple(text: &str) -> Reply {
 
 fn bulk(text: &str) -> Reply {
     Reply::Bulk(text.into())
+}
+
+/// The reply to GET for a counter with this value.
+fn counter(value: i64) -> Reply {
+    if value == 0 { Reply::Null } else { bulk(&value.to_string()) }
 }
 
 impl Session<'_> {
@@ -136,7 +143,13 @@ impl Session<'_> {
             (Wanted::Incremented(wanted), Reply::Integer(value)) if value > wanted => {
                 (Finding::RanTwice, wanted.to_string())
             }
-            (Wanted::Incremented(wanted), _) => (Finding::WrongReply, wanted.to_string()),
+            (Wanted::Read(wanted), _) if counter(*wanted) == *reply => return Ok(()),
+            (Wanted::Read(wanted), Reply::Bulk(_)) if reply.flat().parse().ok() > Some(*wanted) => {
+                (Finding::ReadRanAgain, wanted.to_string())
+            }
+            (Wanted::Incremented(wanted) | Wanted::Read(wanted), _) => {
+                (Finding::WrongReply, wanted.to_string())
+            }
             (Wanted::Exactly(wanted), _) => (Finding::WrongReply, wanted.to_string()),
             (Wanted::Greeting, _) => (Finding::WrongReply, "the reply to HELLO".to_owned()),
         };
@@ -203,9 +216,12 @@ impl Session<'_> {
         Exchange::new(&["SELECT", &database.to_string()], simple("OK"))
     }
 
+    fn value(&self) -> i64 {
+        self.values.get(&self.database).copied().unwrap_or(0)
+    }
+
     fn get(&self) -> Exchange {
-        let value = self.values.get(&self.database).map_or(Reply::Null, |value| bulk(&value.to_string()));
-        Exchange::new(&["GET", &self.client.name], value)
+        Exchange { request: encode(&["GET", &self.client.name]), wanted: Wanted::Read(self.value()) }
     }
 
     fn increment(&mut self) -> Exchange {
@@ -221,8 +237,8 @@ impl Session<'_> {
     /// An increment without a reply, and a read that shows its effect.
     fn silent_increment(&mut self) -> Exchange {
         let skipped = [encode(&["CLIENT", "REPLY", "SKIP"]), self.increment().request];
-        let Exchange { request, wanted } = self.get();
-        Exchange { request: [skipped.concat(), request].concat(), wanted }
+        let wanted = Wanted::Exactly(counter(self.value()));
+        Exchange { request: [skipped.concat(), self.get().request].concat(), wanted }
     }
 
     fn transaction(&mut self) -> Vec<Exchange> {
@@ -234,6 +250,7 @@ impl Session<'_> {
             replies.push(match wanted {
                 Wanted::Exactly(reply) => reply,
                 Wanted::Incremented(value) => Reply::Integer(value),
+                Wanted::Read(value) => counter(value),
                 Wanted::Greeting => unreachable!("HELLO is never queued"),
             });
         }
@@ -254,8 +271,7 @@ impl Session<'_> {
             return Exchange::new(&["SET", "long", &text.repeat(length)], simple("OK"));
         }
         let script = "return string.rep(ARGV[1], ARGV[2]) .. (redis.call('GET', KEYS[1]) or 0)";
-        let value = self.values.get(&self.database).unwrap_or(&0);
-        let reply = bulk(&format!("{}{value}", text.repeat(length)));
+        let reply = bulk(&format!("{}{}", text.repeat(length), self.value()));
         Exchange::new(&["EVAL", script, "1", &self.client.name, &text, &length.to_string()], reply)
     }
 }

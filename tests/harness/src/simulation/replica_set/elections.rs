@@ -145,7 +145,16 @@ impl Simulation {
         // The other members learn of the election a little later than the successor.
         let replaced_at = self.elapsed() + self.conditions.round_trip + self.conditions.pause;
         self.restart(master);
-        self.run_for_a_moment(0..30);
+        if self.rng.u32(..4) > 0 {
+            // The successor gets the unanswered requests as soon as its log is committed.
+            let inherited = self.nodes[successor].store().map(|store| store.log().end().lsn);
+            self.run_until(WHOLE_AFTER, |this| {
+                this.nodes[successor].store().map(|store| store.log().positions().committed_lsn())
+                    >= inherited
+            });
+        }
+        self.run_for(self.conditions.round_trip);
+        self.run_for_a_moment(0..10);
         excuses.double_failure.set(Some(DoubleFailure { first_at, replaced_at }));
         self.crash_for(successor, 500..2500, excuses);
         Ok(())
