@@ -27,6 +27,11 @@ impl Connection {
         Ok(Self { stream, received: Vec::new(), timeout })
     }
 
+    /// The client's address, as nodes write it in their logs.
+    pub fn local_address(&self) -> Option<SocketAddr> {
+        self.stream.local_addr().ok()
+    }
+
     /// Sends a command and waits for its reply.
     ///
     /// # Errors

@@ -8,15 +8,13 @@ use super::super::faults::Fault;
 use super::super::findings::Finding;
 use super::super::run::Simulation;
 use super::super::trace::note;
-use super::excuses::{DoubleFailure, Excuse, Excuses};
+use super::excuses::{DoubleFailure, Excuses};
 use crate::client::field;
 
 /// What a member logs when it has become the master.
 const PROMOTED: &str = "This node is the master of shard";
 /// What a master logs when it begins a handover.
 const HOLDING_WRITES: &str = "Holding writes: handing shard";
-/// What a master logs when it closes a connection for [`Excuse::TwoMasters`].
-const TRIED_TWICE: &str = "a request was already given to two masters";
 
 /// One loss of a master. Its name is counted in the run's coverage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,15 +64,6 @@ impl Simulation {
             excuses.note_recovery(self.elapsed());
             self.count_resumed_sessions()?;
             self.run_for_a_moment(200..700);
-        }
-        // Two failures in a row must not hide a connection that was closed for another reason.
-        let excused = excuses.closed.borrow().values().filter(|it| **it == Excuse::TwoMasters).count();
-        let logged = self.trace.text().matches(TRIED_TWICE).count();
-        if excused > logged {
-            return Err(format!(
-                "{}: {excused} were closed after two failures, but only {logged} because of these failures",
-                Finding::Closed
-            ));
         }
         Ok(())
     }

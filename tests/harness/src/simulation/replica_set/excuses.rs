@@ -1,12 +1,19 @@
 //! Decides whether a connection may be closed in a run whose sessions must survive elections. The decision
-//! uses only the scenario's faults and the client's own requests, so it does not trust the members.
+//! is based on the scenario's faults and the client's own requests. A member's log alone excuses nothing.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
 use std::time::Duration;
+
+use super::super::trace::Trace;
 
 /// A master has reported a request as blocked after this time, even over slow links.
 const REPORTED_AS_BLOCKED: Duration = Duration::from_millis(500);
+/// The reasons that a master logs for [`Excuse::TwoMasters`] and for [`Excuse::UndonePop`].
+const TRIED_TWICE: &str = "a request was already given to two masters";
+const SHORT_NOTE: &str = "a write has run, but its reply is not in the log";
 
 /// A reason for which the design allows a connection to be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,6 +28,8 @@ pub(super) enum Excuse {
     UnloggedRequest,
     /// An outstanding reply is too long for a note.
     TooLong,
+    /// The old master has recently undone a pop of this client, so the reply in the pop's note is wrong.
+    UndonePop,
 }
 
 impl Excuse {
@@ -31,6 +40,7 @@ impl Excuse {
             Self::TwoMasters => "closed-two-masters",
             Self::Subscriber => "closed-subscribers",
             Self::UnloggedRequest => "closed-unlogged",
+            Self::UndonePop => "closed-undone-pop",
             Self::TooLong => "closed-too-long",
         }
     }
@@ -41,6 +51,8 @@ impl Excuse {
 pub(super) struct Activity {
     /// The member that holds the socket.
     pub(super) member: usize,
+    /// The client's own address.
+    pub(super) address: Option<SocketAddr>,
     /// When the client began to send its latest requests, or when it connected.
     pub(super) asked_at: Duration,
     /// Whether the only unanswered request is a blocking pop.
@@ -61,6 +73,7 @@ pub(super) struct DoubleFailure {
 /// The faults that can excuse a closed connection, and the connections that were excused.
 #[derive(Default)]
 pub(super) struct Excuses {
+    trace: Rc<Trace>,
     /// When each member had recovered from its latest fault, or `Duration::MAX` while it has not.
     recovered_at: RefCell<BTreeMap<usize, Duration>>,
     /// This is set from the second failure until the replica set has recovered.
@@ -70,6 +83,11 @@ pub(super) struct Excuses {
 }
 
 impl Excuses {
+    /// The excuses in the run that has this trace.
+    pub(super) fn new(trace: Rc<Trace>) -> Self {
+        Self { trace, ..Self::default() }
+    }
+
     /// Notes that a fault of this member begins.
     pub(super) fn note_fault(&self, member: usize) {
         self.recovered_at.borrow_mut().insert(member, Duration::MAX);
@@ -83,7 +101,12 @@ impl Excuses {
 
     /// Returns the excuse for a closed connection, if it has one, and records it.
     pub(super) fn excuse(&self, connection: &str, activity: Activity) -> Option<Excuse> {
-        let Activity { member, asked_at, is_blocking, excuse } = activity;
+        let Activity { member, address, asked_at, is_blocking, excuse } = activity;
+        // These two excuses fit many connections, so they must not hide one that was closed for another reason.
+        let is_logged = |why| {
+            address.is_some_and(|client| self.trace.has_since(0, &format!("client={client} why={why}")))
+        };
+        let excuse = excuse.filter(|excuse| *excuse != Excuse::UndonePop || is_logged(SHORT_NOTE));
         let has_member_failed = self.recovered_at.borrow().get(&member).is_some_and(|at| asked_at < *at);
         let has_met_both =
             self.double_failure.get().is_some_and(|DoubleFailure { first_at, replaced_at }| {
@@ -92,7 +115,7 @@ impl Excuses {
         let excuse = has_member_failed
             .then_some(Excuse::OwnMember)
             .or(excuse)
-            .or(has_met_both.then_some(Excuse::TwoMasters))?;
+            .or((has_met_both && is_logged(TRIED_TWICE)).then_some(Excuse::TwoMasters))?;
         self.closed.borrow_mut().insert(connection.to_owned(), excuse);
         Some(excuse)
     }

@@ -152,6 +152,7 @@ impl PlainClient {
             self.activity = Activity { member, asked_at: now(), ..Activity::default() };
             self.has_read = false;
             self.connection = Connection::open(self.all.addresses[member], self.all.timeout).await.ok();
+            self.activity.address = self.connection.as_ref().and_then(Connection::local_address);
             if self.connection.is_some() && self.begin_session().await.is_ok() {
                 note(format_args!("client {} is connected to n{member}", self.name));
                 return true;

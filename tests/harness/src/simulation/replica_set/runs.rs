@@ -212,7 +212,7 @@ impl Simulation {
             is_over: Cell::new(false),
             running: Cell::new(0),
             findings: RefCell::default(),
-            excuses: Excuses::default(),
+            excuses: Excuses::new(self.trace.clone()),
         });
         let (transactions, jobs, consumers, messages, versions, searches, known_replies) = Default::default();
         let load =
