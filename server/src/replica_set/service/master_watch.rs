@@ -50,6 +50,8 @@ const QUIET_TIMEOUT_MS: u64 = 2000;
 /// After waiting for idle connections, a stopping member waits this long for transactions to end. JuiceFS
 /// stalls for half a minute if its connection is closed between WATCH and EXEC.
 const TRANSACTION_MS_MAX: u64 = 2000;
+/// Confirmations are sent again after this many ms. A new master keeps unconfirmed jobs for at least 3 s.
+const REPEAT_AFTER_MS: u64 = 1000;
 /// Interval between two checks of a time limit.
 const CHECK_PERIOD_MS: u64 = 100;
 
@@ -208,7 +210,7 @@ fn change_target(
         }
     }
     if matches!(target, ServiceTarget::To(..)) {
-        node.deliveries.repeat_confirmations();
+        platform::spawn_in(opening, repeat_confirmations(node.clone()));
     }
     if target == ServiceTarget::To(node.store.node_id(), epoch) {
         platform::spawn_in(opening, dotnet::announce_master(node.clone()));
@@ -221,6 +223,14 @@ fn change_target(
             disconnect(&node, |of| of < epoch);
         });
     }
+}
+
+/// Tells the new master which jobs this member's clients have confirmed. It does so twice, because a master
+/// that does not know of its election yet passes the confirmations on to its predecessor.
+async fn repeat_confirmations(node: Arc<Node>) {
+    node.deliveries.repeat_confirmations();
+    platform::sleep_ms(REPEAT_AFTER_MS).await;
+    node.deliveries.repeat_confirmations();
 }
 
 /// Disconnects each client whose session is bound to the master of an epoch for which `is_over` returns true.
