@@ -81,6 +81,10 @@ fn hold(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandRe
             session.info.via_service_port || node.cluster.as_ref().is_none_or(serves)
         }
         Err(CommandError::ReadOnly) => session.info.via_service_port,
+        // The client's session will continue on the next master, which would not know the script.
+        Err(_) if session.info.service.session_id.get().is_some() && node.store.log().is_poisoned() => {
+            return Err(RunAgain::OwnerUnsettled.into());
+        }
         Err(_) => false,
     };
     if stores && !data.hold(SlotId::default()) {
