@@ -58,8 +58,8 @@ impl Sweeper {
             // node discards its data.
             node.deliveries.process.store(process_of(node.store.directory().identity().incarnation), Relaxed);
         }
-        // A master that is cut off or has just started would take all holders for dead, although their sessions
-        // continue on the next master.
+        // A master that is cut off or has just started would take all holders for dead, although their
+        // sessions continue on the next master.
         let is_cut_off = || node.replica_set().is_some_and(|set| !set.has_lease());
         if !has_elements || !may_write(node) || is_cut_off() {
             self.seen.clear();

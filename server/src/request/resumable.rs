@@ -34,8 +34,8 @@ pub fn begin_request(session: &mut Session, output: &mut Output, length: usize) 
     session.replay.iter_mut().for_each(|replay| _ = replay.begin_request(length));
 }
 
-/// Called when the parser has skipped `length` bytes of blank requests, such as empty lines. The forwarder has
-/// counted these bytes, so the offsets of all later requests must include them.
+/// Called when the parser has skipped `length` bytes of blank requests, such as empty lines. The forwarder
+/// has counted these bytes, so the offsets of all later requests must include them.
 #[cold]
 pub fn skip_blank(session: &mut Session, output: &mut Output, length: usize) {
     output.journal.iter_mut().for_each(|journal| journal.skip_input(length));

@@ -173,7 +173,8 @@ impl ResumePoint {
     }
 
     /// Records that a master has resumed the session at this offset, and returns the input from there on.
-    /// `unsent` is the input that follows the kept input. Returns `None` if the offset lies outside the input.
+    /// `unsent` is the input that follows the kept input. Returns `None` if the offset lies outside the
+    /// input.
     pub fn resume_at(&mut self, offset: u64, unsent: &[u8]) -> Option<Vec<u8>> {
         let length = usize::try_from(offset.checked_sub(self.kept_from)?).ok()?;
         if !self.is_interrupted || length > self.kept.len() + unsent.len() {

@@ -78,7 +78,8 @@ impl Consumers {
         clients: &Clients,
     ) -> Result<u64, String> {
         let (received, mut found) = (self.received.borrow(), BTreeSet::new());
-        // A closed connection may repeat its guarded jobs, and lose one plain job. Nothing else may do either.
+        // A closed connection may repeat its guarded jobs, and lose one plain job. Nothing else may do
+        // either.
         let closed = Vec::from_iter(received.iter().filter(|(name, _)| clients.may_lack_a_reply(name)));
         let may_repeat = |job: &String| {
             job.starts_with(GUARDED)

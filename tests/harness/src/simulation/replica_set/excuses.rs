@@ -102,7 +102,8 @@ impl Excuses {
     /// Returns the excuse for a closed connection, if it has one, and records it.
     pub(super) fn excuse(&self, connection: &str, activity: Activity) -> Option<Excuse> {
         let Activity { member, address, asked_at, is_blocking, excuse } = activity;
-        // These two excuses fit many connections, so they must not hide one that was closed for another reason.
+        // These two excuses fit many connections, so they must not hide one that was closed for another
+        // reason.
         let is_logged = |why| {
             address.is_some_and(|client| self.trace.has_since(0, &format!("client={client} why={why}")))
         };

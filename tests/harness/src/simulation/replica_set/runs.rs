@@ -97,7 +97,8 @@ impl Simulation {
         scripted: ScriptedScenario,
     ) -> Result<String, String> {
         if scripted == ScriptedScenario::SetElections {
-            // Otherwise a new master may have deleted the log of the last second, and could resume no session.
+            // Otherwise a new master may have deleted the log of the last second, and could resume no
+            // session.
             self.nodes.iter().for_each(|node| node.add_option("wal-retain-size", "32mb"));
         }
         self.begin();
