@@ -435,3 +435,73 @@ impl PreparedNote {
         key
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn state(user: &str, database: u8) -> Option<MovedSession> {
+        let login = MovedLogin { user: user.into(), passwords: Some(vec!["hash".into()]) };
+        Some(MovedSession { login: Some(login), database, ..MovedSession::default() })
+    }
+
+    fn journal() -> Box<Journal> {
+        let mut journal = Journal::new(SessionId(1), 0, 0, 0);
+        journal.set_state(state("app", 0));
+        journal.assume_state_known();
+        journal
+    }
+
+    /// Runs a write whose reply is the last byte of the unsent `bytes`. Returns the replies and the state in
+    /// its note, or `None` for a short note.
+    fn write(
+        journal: &mut Journal,
+        start: u64,
+        bytes: &[u8],
+    ) -> Option<(Vec<u8>, Option<Box<MovedSession>>)> {
+        let unsent = Unsent { start, bytes };
+        journal.begin_request(1);
+        let key = journal.note(unsent, 1, None, false).to_vec();
+        journal.end_request(unsent.end());
+        let noted = SessionNote::decode(&key).unwrap().replies?;
+        Some((noted.bytes.to_vec(), NoteDetails::decode(noted.details).unwrap().state))
+    }
+
+    #[test]
+    fn a_note_has_the_output_that_neither_the_forwarder_nor_an_earlier_note_has() {
+        let mut journal = journal();
+        journal.on_sent(0, b"abc");
+        journal.confirm(Confirmation { output: 1, state_number: 0 }, 3);
+        assert_eq!(write(&mut journal, 3, b"dW"), Some((b"bcdW".into(), None)));
+        assert_eq!(write(&mut journal, 3, b"dWeX"), Some((b"eX".into(), None)));
+        assert_eq!(write(&mut journal, 7, &[0; NOTE_BYTES_MAX + 1]), None);
+    }
+
+    #[test]
+    fn a_note_has_a_changed_state_but_never_the_login() {
+        let mut journal = journal();
+        // The second state equals the confirmed one, but the previous note has another.
+        for (start, database) in [(0, 1), (1, 0)] {
+            journal.set_state(state("app", database));
+            let noted = write(&mut journal, start, b"W").unwrap().1.unwrap();
+            assert_eq!((noted.database, noted.login), (database, None));
+        }
+        journal.set_state(state("other", 0));
+        assert_eq!(write(&mut journal, 2, b"W"), None, "the forwarder does not have this login yet");
+    }
+
+    #[test]
+    fn neither_a_mark_nor_a_position_gets_ahead_of_a_noted_reply() {
+        let mut journal = journal();
+        let at = |lsn| Some(Position { lsn, epoch: 1 });
+        write(&mut journal, 0, b"W");
+        journal.hold_mark(1, Lsn(5));
+        assert_eq!(journal.position(at(4)), None);
+        assert_eq!(journal.take_due_mark(1), None, "the write is not committed");
+        journal.committed = Lsn(5);
+        assert_eq!(journal.take_due_mark(0), None, "the reply is not sent");
+        assert!(journal.take_due_mark(1).is_some());
+        write(&mut journal, 1, b"X");
+        assert_eq!(journal.position(at(9)), at(4));
+    }
+}

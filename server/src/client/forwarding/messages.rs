@@ -250,13 +250,18 @@ mod tests {
             Ticket { key, database: 1, is_from_right: true, holder: 2, issuer: 3, number: 4, count: 5 };
         let fates = [Fate::Received, Fate::Closed, Fate::NotReceived, Fate::Held, Fate::Reset];
         let written = [
-            samples::of_growing("Open", &opening, body::decode),
+            ("Open".to_owned(), body::encode(&opening).unwrap()),
             samples::of_growing("Return", &carried, body::decode),
             samples::of_growing("Handover", &Handover { epoch: 7, subscribers: 2 }, body::decode),
             samples::of_growing("Ticket", &ticket, body::decode),
             samples::of_growing("Fate", &fates, body::decode),
         ];
         samples::check("forwarding", &written);
+        assert_eq!(body::decode::<Opening>(&written[0].1).unwrap(), opening);
+        // The field after those of version 1.0 is taken, so only a message with that field can grow.
+        let resumable =
+            Resumable { id: holdfast_storage::slots::session_notes::SessionId(8), resumption: None };
+        samples::check_growth(&Opening { resumable: Some(resumable), ..opening }, body::decode);
     }
 
     #[test]

@@ -217,3 +217,51 @@ pub enum Unresumed {
     #[error("the session's login, database or open transaction cannot be restored")]
     Refused,
 }
+
+#[cfg(test)]
+mod tests {
+    use holdfast_test_support::samples;
+
+    use super::*;
+
+    #[test]
+    fn the_messages_of_a_resumption_have_the_bytes_of_the_samples_and_can_grow() {
+        let position = Position { lsn: 9, epoch: 2 };
+        let blocked = Some(MovedWait { left_ms: Some(5), arguments: None, number: 6 });
+        let resumption = Resumption {
+            input: 30,
+            output: 10,
+            transaction_start: Some(20),
+            blocked: blocked.clone(),
+            received: 11,
+            position: Some(position),
+            given_once: 50,
+            given_twice: 40,
+            first_epoch: 1,
+        };
+        let resumable = Resumable { id: SessionId(8), resumption: Some(Box::new(resumption)) };
+        let start = Some(Start::Sealed { state: b"sealed".to_vec().into(), is_blocked: true });
+        let details = MarkDetails {
+            state: Some(NumberedState { number: 2, start }),
+            transaction_start: Some(20),
+            blocked,
+        };
+        let positions = Positions { common: position, exceptions: vec![(1, None), (2, Some(position))] };
+        let noted = NoteDetails { state: Some(Box::default()), ticket: None, waits_for_disk: true };
+        let confirmation = Confirmation { output: 10, state_number: 2 };
+        let mark = Mark { input: 30, output: 10, details: Some(Box::new(details.clone())) };
+        let mut marked = Vec::new();
+        mark.encode(|bytes| marked.extend(bytes));
+        assert_eq!(Mark::decode(&marked), Some(mark));
+        assert_eq!(Confirmation::decode(&confirmation.encode()), Some(confirmation));
+        samples::check_growth(&details, body::decode);
+        let written = [
+            samples::of_growing("Resumable", &resumable, body::decode),
+            samples::of_growing("Positions", &positions, body::decode),
+            samples::of_growing("NoteDetails", &noted, body::decode),
+            ("Mark".to_owned(), marked),
+            ("Confirmation".to_owned(), confirmation.encode().to_vec()),
+        ];
+        samples::check("resumption", &written);
+    }
+}
