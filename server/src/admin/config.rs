@@ -41,7 +41,10 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let reply = &mut context.call.reply;
     let caller = caller(node, context.session);
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
-        (b"get", patterns) => get(node, patterns, caller, reply),
+        (b"get", patterns) => {
+            context.session.has_secret_reply = true;
+            get(node, patterns, caller, reply)
+        }
         (b"set", pairs) => return change(context, pairs, context.session.info.via_service_port),
         (b"rewrite", []) => {
             let users = node.users.lines_to_save((*node.users.table().rules).clone());

@@ -90,6 +90,9 @@ pub fn end_request(node: &Node, session: &mut Session, output: &mut Output) {
     if let Some((journal, unsent)) = output.journal_and_unsent() {
         journal.end_request(unsent.end());
         if session.may_have_changed || journal.is_state_transient {
+            if std::mem::take(&mut session.has_secret_reply) {
+                journal.keep_out_of_notes(unsent.end());
+            }
             follow_state(node, session, journal);
         }
     }
@@ -164,7 +167,7 @@ pub(super) fn log_note(
     }
     let reply_bytes = output.bytes.len() - start;
     let Some((journal, unsent)) = output.journal_and_unsent() else { return };
-    let key = if !is_reply_known || may_move {
+    let key = if !is_reply_known || may_move || session.has_secret_reply {
         journal.short_note()
     } else if !session.may_have_changed && !journal.is_state_transient {
         journal.note(unsent, reply_bytes, None, waits_for_disk)

@@ -230,3 +230,29 @@ fn a_request_is_given_to_two_masters_at_most_unless_it_is_blocked() {
     dialogue(&mut set.service_client(2), &[("LPUSH guarded next", "1")]);
     worker.expect(&["guarded next"]);
 }
+
+#[test]
+fn replies_that_may_contain_passwords_stay_out_of_the_log() {
+    let set = ReplicaSet::formed_with_witness(SUITE, "secret-replies", &[]);
+    let master = set.wait_until_settled();
+    let mut client = set.service_client(2);
+    // Each pipeline has the index of its last reply that shows the new password.
+    let pipelines: [(&[&str], usize); 2] =
+        [(&["ACL GENPASS", "INCR a"], 0), (&["MULTI", "ACL GENPASS", "INCR a", "EXEC"], 3)];
+    let mut passwords = Vec::new();
+    for (commands, index) in pipelines {
+        client.send_raw(format!("{}\r\n", commands.join("\r\n")).as_bytes()).unwrap();
+        let replies = Vec::from_iter(commands.iter().map(|_| client.read().unwrap().flat()));
+        passwords.push(replies[index][..64].to_owned());
+    }
+    client.send_raw(b"ECHO harmless-reply\r\nINCR a\r\n").unwrap();
+    assert_eq!([(); 2].map(|()| client.read().unwrap().flat()), ["harmless-reply", "3"]);
+
+    let files = std::fs::read_dir(set.nodes[master].directory().join("wal")).unwrap();
+    let log = files.filter_map(|file| std::fs::read(file.ok()?.path()).ok());
+    // The segments are preallocated, and the few records are at the beginning.
+    let starts = log.map(|bytes| String::from_utf8_lossy(&bytes[..bytes.len().min(1 << 20)]).into_owned());
+    let text = String::from_iter(starts);
+    assert!(text.contains("harmless-reply"));
+    assert!(passwords.iter().all(|password| !text.contains(password.as_str())));
+}

@@ -22,6 +22,8 @@ pub fn acl(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let node = context.node;
     let table = node.users.table();
     let now_ms = context.call.data.now_ms();
+    context.session.has_secret_reply |=
+        ["LIST", "GETUSER", "GENPASS"].iter().any(|name| is(arguments[1], name));
     let reply = &mut context.call.reply;
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"setuser", [name, rules @ ..]) => return changes::set_user(context, name, rules),

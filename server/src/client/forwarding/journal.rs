@@ -67,6 +67,8 @@ pub struct Journal {
     states: States,
     /// The forwarder or an earlier note has all output before this offset.
     covered: u64,
+    /// No note may contain output from before this offset, because that output may contain a password.
+    secret_end: u64,
     /// The last bytes that were sent, as far as they are not covered.
     uncovered: Vec<u8>,
     /// The end of the output in the running request's note.
@@ -113,6 +115,7 @@ impl Journal {
             transaction_start: None,
             states: States::default(),
             covered: output,
+            secret_end: 0,
             uncovered: Vec::new(),
             noted_output: None,
             noted_input: input,
@@ -137,6 +140,12 @@ impl Journal {
     /// Records that the output before this offset of the buffer was recovered from notes.
     pub fn cover(&mut self, in_buffer: u64) {
         self.covered = self.offset(in_buffer);
+    }
+
+    /// Keeps the output before this offset of the buffer out of the log. Until the forwarder has confirmed
+    /// that output, a write gets a short note.
+    pub fn keep_out_of_notes(&mut self, in_buffer: u64) {
+        self.secret_end = self.offset(in_buffer);
     }
 
     // ---- requests ----
@@ -244,9 +253,12 @@ impl Journal {
         Ok(changed.or(unknown).map(|state| Box::new(MovedSession { login: None, ..state.clone() })))
     }
 
-    /// The output that is not covered, in two parts. `None` if it is too long for a note.
+    /// The output that is not covered, in two parts. `None` if it is too long for a note, or is secret.
     #[inline]
     fn uncovered_output<'a>(&'a self, unsent: Unsent<'a>) -> Option<[&'a [u8]; 2]> {
+        if self.covered < self.secret_end {
+            return None;
+        }
         let length = self.offset(unsent.end()).checked_sub(self.covered)?;
         let length = usize::try_from(length).ok().filter(|length| *length <= NOTE_BYTES_MAX)?;
         let of_unsent = length.min(unsent.bytes.len());

@@ -198,7 +198,7 @@ pub enum Unresumed {
     LongSearch,
     /// The log has a short note.
     #[error(
-        "a write has run, but its reply is not in the log: it was too long, or the login had just changed"
+        "a write has run, but its reply is not in the log: it was too long, or followed a login or a password"
     )]
     ShortNote,
     /// Some output lies beyond the mark and the notes.

@@ -310,6 +310,8 @@ pub struct Session {
     pub has_intervened: bool,
     /// Whether a command may have changed the part of this state that another master would need.
     pub may_have_changed: bool,
+    /// Whether the running request's reply may contain a password or a hash, and must stay out of the log.
+    pub has_secret_reply: bool,
     /// The scripts of EVAL that are known to be stored in the log, after the generation of the node's script
     /// cache for which that is true.
     pub stored_scripts: (u64, std::collections::BTreeSet<holdfast_lua::scripts::Sha>),
@@ -344,6 +346,7 @@ impl Session {
             audited_streams: Vec::new(),
             has_intervened: false,
             may_have_changed: false,
+            has_secret_reply: false,
             stored_scripts: Default::default(),
             replay: None,
         }
