@@ -95,7 +95,7 @@ pub fn run(
     // The script is stored only now, because a script that follows a write could not be killed.
     let is_rolled_back = matches!(result, Err(CommandError::RunAgain(_) | CommandError::Aborted(_)));
     if must_store && !is_rolled_back && node.lua.scripts.get(&sha).is_some() {
-        stored::store_evaluated(context.data, sha, text);
+        stored::store_evaluated(node, context.data, sha, text);
     }
     result
 }

@@ -28,6 +28,9 @@ const BYTES_MAX: usize = 32 << 20;
 /// The same limits for the scripts of EVAL. A new script replaces others. The count is that of Redis's cache.
 const EVALUATED_COUNT_MAX: usize = 500;
 const EVALUATED_BYTES_MAX: usize = 8 << 20;
+/// The scripts of EVAL take at most `maxmemory` divided by this number. They count as data and cannot be
+/// evicted, and even a user who may only read can add them.
+const MAXMEMORY_DIVISOR: u64 = 64;
 
 fn scripts(notes: &Keyspace) -> Option<&Hash> {
     hash_of(notes, SCRIPTS)
@@ -166,8 +169,12 @@ pub fn must_store_evaluated(
 }
 
 /// Stores a script that EVAL has run. If the log refuses the change, the script is only cached.
-pub fn store_evaluated(data: &mut LockedSlots<'_>, sha: Sha, text: &[u8]) {
-    if text.len() > EVALUATED_BYTES_MAX {
+pub fn store_evaluated(node: &Node, data: &mut LockedSlots<'_>, sha: Sha, text: &[u8]) {
+    let bytes_max = match node.config.snapshot().maxmemory {
+        0 => EVALUATED_BYTES_MAX,
+        maxmemory => EVALUATED_BYTES_MAX.min((maxmemory / MAXMEMORY_DIVISOR) as usize),
+    };
+    if text.len() > bytes_max {
         return;
     }
     let mut fields = SmallList::default();
@@ -178,7 +185,7 @@ pub fn store_evaluated(data: &mut LockedSlots<'_>, sha: Sha, text: &[u8]) {
         // Random scripts make room, because the order of their use is not stored.
         let first = platform::rng().usize(..count.max(1));
         for (name, old) in stored.iter().skip(first).chain(stored.iter().take(first)) {
-            if count < EVALUATED_COUNT_MAX && bytes <= EVALUATED_BYTES_MAX {
+            if count < EVALUATED_COUNT_MAX && bytes <= bytes_max {
                 break;
             }
             fields.push(name.to_vec().into());

@@ -256,3 +256,16 @@ fn replies_that_may_contain_passwords_stay_out_of_the_log() {
     assert!(text.contains("harmless-reply"));
     assert!(passwords.iter().all(|password| !text.contains(password.as_str())));
 }
+
+#[test]
+fn the_stored_scripts_of_eval_leave_room_for_keys() {
+    let set = ReplicaSet::formed_with_witness(SUITE, "script-memory", &["--maxmemory", "64mb"]);
+    let master = set.wait_until_settled();
+    let mut client = set.service_client(2);
+    for number in 0..8 {
+        let script = format!("return {number} --{}", "x".repeat(400_000));
+        assert_eq!(client.call(&["EVAL_RO", &script, "0"]).flat(), number.to_string());
+    }
+    let bytes = info_number(set.nodes[master].address(), "used_memory_dataset").unwrap();
+    assert!(bytes < 1_500_000, "{bytes}");
+}
