@@ -170,6 +170,28 @@ fn unanswered_requests_run_once_when_a_third_member_becomes_master() {
 }
 
 #[test]
+fn an_invalidation_for_a_blocked_client_does_not_shift_its_recovered_reply() {
+    let mut set = with_successor("shifted");
+    let mut target = Forwarded::at(&set, 3, &[("HELLO 3", "")]);
+    send(&mut target.client, "BRPOP jobs 0");
+    wait_for_blocked(&set, 0, 1);
+    let redirect = format!("CLIENT TRACKING ON REDIRECT {}", target.id);
+    let _tracker = Forwarded::at(&set, 3, &[(redirect.as_str(), "OK"), ("GET cached", "")]);
+    let mut writer = Forwarded::at(&set, 3, &[("SET cached 1", "OK")]);
+    target.expect(&["invalidate cached"]);
+    wait_for_blocked(&set, 0, 1);
+
+    set.pause(2);
+    // The reply is longer than the invalidation.
+    let job = "0123456789".repeat(6);
+    writer.run_unanswered(&set, 0, &[format!("LPUSH jobs {job}").as_str()], "cmd=lpush ");
+    fail_over(&mut set);
+    writer.expect(&["1"]);
+    target.expect(&[format!("jobs {job}").as_str()]);
+    dialogue(&mut target.client, &[("LLEN jobs", "0")]);
+}
+
+#[test]
 fn a_connection_is_closed_if_a_request_might_take_effect_twice_or_its_reply_is_unknown() {
     let mut set = with_successor("unresumed");
     let setup = [("SETRANGE long 70000 x", "70001"), ("ACL SETUSER app on >word ~* +@all", "OK")];

@@ -295,6 +295,11 @@ impl Journal {
         &self.key
     }
 
+    /// Whether the running request has a note that says where its reply ends.
+    pub fn has_noted_reply(&self) -> bool {
+        self.noted_output.is_some()
+    }
+
     /// Returns the encoded short note for the running request, whose reply is not known.
     pub fn short_note(&mut self) -> &[u8] {
         self.ticket = None;

@@ -32,7 +32,15 @@ impl Connection {
         length: usize,
     ) -> io::Result<Option<Then>> {
         let waits = Box::pin(async move { (waiting.wait().await, waiting) });
-        let (answer, waiting) = match self.while_connected(waits, true, false).await? {
+        // The request's session note is prepared already, and says at which offset the reply begins. A client
+        // that expects messages has only a short note, but any client can become the target of a REDIRECT.
+        let holds_mail = self.outlet.output.borrow().journal.is_some()
+            && !self.session.gets_pushes()
+            && !self.session.info.is_subscriber();
+        self.holds_mail = holds_mail;
+        let waited = self.while_connected(waits, true, false).await;
+        self.release_mail();
+        let (answer, waiting) = match waited? {
             Ok(ended) => ended,
             Err(then) => return Ok(Some(then)),
         };
@@ -40,6 +48,10 @@ impl Connection {
         let Some(answer) = answer else {
             self.session.retry.queue_position = position;
             self.run_again(waiting.is_wanted);
+            drop(waiting);
+            if holds_mail {
+                self.take_in_mail().await?;
+            }
             return Ok(self.session.info.service.session_epoch.is_recalled().then_some(Then::Leave));
         };
         let has_pop = self.reply(&answer, &waiting)?;

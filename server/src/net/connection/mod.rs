@@ -188,7 +188,7 @@ struct Connection {
     /// The end of the input was read.
     has_closed_its_side: bool,
     /// Whether messages from other clients must wait, so that they do not overtake a reply that is held back.
-    /// See [`LaterReply::is_held`].
+    /// See [`LaterReply::is_held`]. They also must not shift a reply whose offset is in a session note.
     holds_mail: bool,
     last_turn: LastTurn,
 }
@@ -361,9 +361,11 @@ impl Connection {
                 ) => {
                     self.worker.late_replies.update(|count| count + 1);
                     self.worker.gate.waker().notify_one();
-                    self.holds_mail = is_held;
+                    let is_noted =
+                        self.outlet.output.borrow().journal.as_ref().is_some_and(|it| it.has_noted_reply());
+                    self.holds_mail = is_held || is_noted;
                     let waited = self.while_connected(reply, ends_with_client, unrun.is_some()).await;
-                    self.holds_mail = false;
+                    self.release_mail();
                     self.worker.late_replies.update(|count| count - 1);
                     let answer = match waited? {
                         Ok(answer) => answer,
@@ -515,6 +517,13 @@ impl Connection {
         }
         self.submit();
         true
+    }
+
+    /// Ends [`Self::holds_mail`]. The wake-up for a held message is used up, so it is sent again.
+    fn release_mail(&mut self) {
+        if std::mem::take(&mut self.holds_mail) && self.session.info.mail.bytes() > 0 {
+            self.session.info.wake.send();
+        }
     }
 
     /// Whether the client may stay connected. Kills the client if a change of the ACL users requires that, or

@@ -190,6 +190,9 @@ impl Connection {
         }
         if !self.holds_mail {
             self.take_some_mail();
+        } else if self.session.info.mail.bytes() > 0 {
+            // A blocked request may wait for ever. It runs again after the messages, with a new session note.
+            self.session.info.wait.blocked.lock().iter().for_each(|blocked| blocked.withdraw());
         }
         if !may_log_in {
             self.check_query_buffer()?;
