@@ -41,6 +41,6 @@ pub mod standby;
 pub use platform::allocator::Allocator;
 pub use slots::notes::{
     IMPORT_NOTE, MOVING, MigrationNote, PSYNC_NOTE, QUEUED, SCRIPTS, SCRIPTS_EVALUATED, SCRIPTS_FLUSHED,
-    STANDBY_MARK, is_note,
+    SCRIPTS_PUBLISHED, STANDBY_MARK, is_note,
 };
 pub use types::deferred_free::{deferred_free_counts, reset_deferred_free_counts};

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_lua::function_libraries::ScriptFlags;
 use holdfast_lua::scripts::{ScriptCommand, Sha};
-use holdfast_protocol::command_table::Flag;
+use holdfast_protocol::command_table::{CommandError, Flag};
 use holdfast_protocol::resp::Arguments;
 
 use crate::call::Call;
@@ -50,12 +50,16 @@ pub fn command(
     context: &mut DataContext<'_, '_>,
     command: ScriptCommand,
 ) -> CommandResult {
-    match command {
+    let result = match command {
         ScriptCommand::Run { by_sha, read_only } => eval::run(node, session, context, by_sha, read_only),
         ScriptCommand::Manage => eval::manage(node, session, context),
         ScriptCommand::Call { read_only } => functions::call(node, session, context, read_only),
         ScriptCommand::Functions => functions::manage(node, session, context),
+    };
+    if !matches!(result, Err(CommandError::RunAgain(_) | CommandError::Aborted(_))) {
+        stored::record_publication(node, session, context.data)?;
     }
+    result
 }
 
 /// Whether the script or function that a request runs may change something, as far as its flags tell. The

@@ -16,7 +16,7 @@ use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::mutation::{DeleteReason, Mutation, SmallList};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::{Hash, StringRef, ValueRef};
-use holdfast_storage::{SCRIPTS, SCRIPTS_EVALUATED, SCRIPTS_FLUSHED};
+use holdfast_storage::{SCRIPTS, SCRIPTS_EVALUATED, SCRIPTS_FLUSHED, SCRIPTS_PUBLISHED};
 
 use crate::client::session::Session;
 use crate::node::Node;
@@ -226,6 +226,23 @@ pub fn load_one_evaluated(node: &Node, data: &mut LockedSlots<'_>, sha: Sha) -> 
     let stored = hash_of(data.slot(SlotId::default()).keyspace(DatabaseId::SYSTEM), SCRIPTS_EVALUATED);
     if let Some(text) = stored.and_then(|stored| stored.get(sha.to_string().as_bytes())) {
         node.lua.scripts.keep_evaluated(sha, text);
+    }
+    Ok(())
+}
+
+/// Called after a script or a function has run. If it has published a message but has changed nothing, it
+/// gets a record all the same, provided that its session can be resumed. Without the session note in that
+/// record, the next master would run the script again.
+///
+/// # Errors
+/// As [`load`].
+pub fn record_publication(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandResult {
+    let is_resumable = session.info.service.session_id.get().is_some() || session.replay.is_some();
+    if is_resumable && !session.published.is_empty() && !data.has_changes() && hold(node, session, data)? {
+        let change = Mutation::SetInteger { key: SCRIPTS_PUBLISHED.into(), value: 0 };
+        // Redis publishes even when it refuses writes.
+        let _refused =
+            data.in_database(DatabaseId::SYSTEM, |data| data.mutate_in(SlotId::default(), &change));
     }
     Ok(())
 }

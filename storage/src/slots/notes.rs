@@ -14,6 +14,7 @@
 //!           TAB sentence        the same, for a standby or its source: why the node takes no writes
 //! :scripts  a hash              only in slot 0: the texts of SCRIPT LOAD, by their SHA1 in hexadecimal digits
 //! :scripts-evaluated  a hash    only in slot 0: likewise, the texts that clients of a replica set have sent with EVAL
+//! :scripts-published  0         only in slot 0: written by a script that has only published, so that it gets a session note
 //! :scripts-flushed  integer     only in slot 0: a random number, new with each SCRIPT FLUSH
 //! ```
 //!
@@ -47,6 +48,8 @@ pub const STANDBY_MARK: char = '\t';
 pub const SCRIPTS: &[u8] = b":scripts";
 /// Key of the hash with the scripts that clients of `service-port` have sent with EVAL.
 pub const SCRIPTS_EVALUATED: &[u8] = b":scripts-evaluated";
+/// Key that a script writes if it has published a message, and would otherwise leave no record.
+pub const SCRIPTS_PUBLISHED: &[u8] = b":scripts-published";
 /// Key of the number that changes with each SCRIPT FLUSH.
 pub const SCRIPTS_FLUSHED: &[u8] = b":scripts-flushed";
 

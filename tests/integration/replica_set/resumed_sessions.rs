@@ -89,11 +89,15 @@ fn requests_run_once(name: &str, forwarder: usize) {
         &[("RPUSH guarded a b", "2"), ("ACL SETUSER app on >word ~* +@all", "OK")],
     );
     let failing = "EVAL \"redis.call('incr','script') return redis.call('nothing')\" 0";
+    let publishing = "EVAL return(redis.call([[publish]],[[news]],[[text]])) 0";
+    let _subscriber = Forwarded::at(&set, 0, &[("SUBSCRIBE news", "subscribe")]);
     let script = other.client.call(&["SCRIPT", "LOAD", "return 0"]).text();
     // Each case has the requests before the election, the unanswered ones with their replies, and later ones.
     type Lines<'a> = &'a [(&'a str, &'a str)];
     let evalsha = format!("EVALSHA {script} 0");
-    let cases: [(Lines<'_>, Lines<'_>, Lines<'_>); 9] = [
+    let cases: [(Lines<'_>, Lines<'_>, Lines<'_>); 10] = [
+        // Only the old master has a subscriber. The first call stores the script.
+        (&[(publishing, "1")], &[(publishing, "1")], &[]),
         (&[("SET n 5", "OK")], &[("GET n", "5"), ("INCR n", "6"), ("GET n", "6")], &[("INCR n", "7")]),
         (&[], &[("SET lock mine NX", "OK"), (&evalsha, "0")], &[]),
         (
@@ -200,7 +204,7 @@ fn a_connection_is_closed_if_a_request_might_take_effect_twice_or_its_reply_is_u
     // Each pipeline begins with a write, so that its later replies are held back.
     let cases: [&[&str]; 5] = [
         &["INCR a", "PUBLISH other message"],
-        &["INCR b", "EVAL \"return redis.call('publish', 'other', 'm')\" 0"],
+        &["INCR b", "SLOWLOG RESET"],
         &["INCR c", "MULTI", "CLIENT KILL ID 1", "EXEC"],
         &["INCR d", "GETDEL long"],
         &["AUTH app word", "INCR e"],

@@ -195,8 +195,8 @@ fn roll_back(
     if is_run_again { Err(Stop::TryAgain) } else { Ok(()) }
 }
 
-/// Ends a resumed session whose script has published a message, but has changed nothing. The script has left
-/// no note on the earlier master either, so that master may have sent the same message.
+/// Ends a resumed session whose script has published a message, but could not log a record. The script may
+/// have left no note on the earlier master either, so that master may have sent the same message.
 #[cold]
 fn check_no_message(node: &Node, session: &mut Session, events: Option<&Recorder>) -> Result<(), Stop> {
     if session.published.is_empty() {
