@@ -18,6 +18,7 @@ use crate::client::forwarding::resumption::Unresumed;
 use crate::client::session::saved::{login_of, save_for_election};
 use crate::client::session::{ReplyMode, Session};
 use crate::client::tracking::Caching;
+use crate::config::WriteAck;
 use crate::node::Node;
 use crate::platform::sabotage::{self, Switch};
 
@@ -122,7 +123,9 @@ pub fn save_state(node: &Node, session: &mut Session, journal: &mut Journal) {
     journal.is_state_transient = session.transaction.is_some()
         || session.reply_mode != ReplyMode::On
         || session.tracking.caching != Caching::Unset;
-    journal.set_state(save_for_election(session, &node.tracking));
+    // With `write-ack local`, the next master may lack writes whose replies the client has.
+    let keeps_writes = node.config.snapshot().write_ack == WriteAck::InSync;
+    journal.set_state(save_for_election(session, &node.tracking).filter(|_| keeps_writes));
 }
 
 /// Gives the journal the session's login if the node's users have changed. The next master would refuse a
