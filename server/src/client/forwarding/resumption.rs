@@ -201,6 +201,9 @@ pub enum Unresumed {
         "a write has run, but its reply is not in the log: it was too long, or followed a login or a password"
     )]
     ShortNote,
+    /// The recovered writes cannot be acknowledged.
+    #[error("a write has run, but the new master has too few replicas to acknowledge it")]
+    TooFewReplicas,
     /// Some output lies beyond the mark and the notes.
     #[error("the client has received only a part of a reply")]
     PartialReply,

@@ -30,6 +30,9 @@ use crate::{platform, scripting};
 const CHECK_PERIOD_MS: u64 = 2;
 /// Interval between two checks whether a replica has joined this master, ms.
 const COPIES_PERIOD_MS: u64 = 20;
+/// Recovered replies wait at most this many ms for replicas. That is longer than the default of
+/// `last-replica-wait`, and shorter than the timeout that clients are advised to use.
+const COPIES_MS_MAX: u64 = 15_000;
 /// A session waits at most this many ms until this node serves as master and has read its notes.
 const RECOVERY_MS_MAX: u64 = 30_000;
 /// The notes stay in memory for this many ms. A session that comes later reads them again.
@@ -227,7 +230,9 @@ async fn recover(
     // The recovered replies acknowledge writes, so these writes need as many copies as new ones.
     if recovered.input > resumption.input {
         let has_copies = || !node.replica_set().is_some_and(|set| set.lacks_copies());
-        platform::wait_until(COPIES_PERIOD_MS, has_copies).await;
+        let waited =
+            platform::within_ms(COPIES_MS_MAX, platform::wait_until(COPIES_PERIOD_MS, has_copies)).await;
+        waited.ok_or(Unresumed::TooFewReplicas)?;
     }
     for (_, ticket) in &recovered.tickets {
         node.deliveries.post(Fate::Held, [ticket.clone()]);
