@@ -18,7 +18,7 @@ use crate::client::forwarding::messages::{Kind, MovedSession, Start};
 use crate::client::forwarding::recovery::{NoteIndex, Recovered, search_start};
 use crate::client::forwarding::replay::Replay;
 use crate::client::forwarding::resumption::{Resumable, Resumption, Unresumed};
-use crate::client::session::saved::login_of;
+use crate::client::session::saved::{login_of, wait_of};
 use crate::client::stream::FromClient;
 use crate::config::WriteAck;
 use crate::node::Node;
@@ -60,7 +60,12 @@ impl Connection {
         let Resumable { id, resumption } = resumable;
         let Some(resumption) = resumption else {
             self.begin(start).await?;
-            self.begin_journal(Journal::new(id, 0, 0, 0), Journal::assume_state_known);
+            // A request that was blocked in a handover keeps its wait, even before it has run on this master.
+            let wait = self.session.retry.queue_position.as_ref().map(wait_of);
+            self.begin_journal(Journal::new(id, 0, 0, 0), |journal| {
+                journal.assume_state_known();
+                wait.into_iter().for_each(|wait| journal.block(wait));
+            });
             self.submit();
             return Ok(());
         };
