@@ -97,8 +97,7 @@ impl Simulation {
         scripted: ScriptedScenario,
     ) -> Result<String, String> {
         if scripted == ScriptedScenario::SetElections {
-            // Otherwise a new master may have deleted the log of the last second, and could resume no
-            // session.
+            // Otherwise a member may need a full copy, after which it lacks the notes of the last second.
             self.nodes.iter().for_each(|node| node.add_option("wal-retain-size", "32mb"));
         }
         self.begin();
