@@ -1,6 +1,7 @@
 //! Background work of the node: deletes expired keys, measures memory and rates, closes idle clients, looks
 //! for damage on disk, and takes checkpoints when the log has grown.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -120,6 +121,7 @@ pub async fn follow_shard_channels(node: Arc<Node>) {
 pub async fn once_a_second(node: Arc<Node>) {
     let mut sampled_ms = platform::monotonic_ms();
     let mut was_busy = false;
+    let mut log_ends = VecDeque::new();
     loop {
         platform::sleep_ms(1000).await;
         assert!(
@@ -136,6 +138,7 @@ pub async fn once_a_second(node: Arc<Node>) {
         }
         node.psync_replicas.keep_log(&node.store, node.config.snapshot().wal_retain_size);
         node.keep_log_for_standbys();
+        keep_log_for_sessions(&node, &mut log_ends);
         node.save_standby_role();
         crate::follow::standby::follow_registry(&node);
         // While a worker is busy, its clients may seem idle or slow only because the worker has not read
@@ -160,6 +163,18 @@ pub async fn once_a_second(node: Arc<Node>) {
         if node.store.checkpoint_is_due() {
             node.checkpoint_in_background("checkpoint-log-size");
         }
+    }
+}
+
+/// Keeps the newest part of the log, even if a checkpoint covers it. If this member is elected, it searches
+/// that part for session notes. `log_ends` has the end of the log in each of the last seconds.
+fn keep_log_for_sessions(node: &Node, log_ends: &mut VecDeque<holdfast_ids::Lsn>) {
+    /// The forwarders' positions are about a second old, and a silent master is replaced after five seconds.
+    const KEPT_SECONDS: usize = 8;
+    if node.resumes_sessions() {
+        log_ends.truncate(KEPT_SECONDS);
+        log_ends.push_front(node.store.log().positions().written_lsn());
+        log_ends.iter().min().inspect(|lsn| node.store.set_needed_by_sessions(**lsn));
     }
 }
 

@@ -184,6 +184,7 @@ impl Store {
             retain_bytes,
             ..LogUsers::default()
         };
+        users.lagging_replicas.extend(*self.needed_by_sessions.lock());
         self.needed_by_archive.lock().only_user_below = oldest_to_keep(&users);
         (users.archive, users.archive_bytes) = self.kept_for_archive();
         (users.standby, users.standby_bytes) = self.kept_for_standby();

@@ -181,6 +181,7 @@ impl Store {
             config,
             needed_by_replicas: Mutex::default(),
             needed_by_psync_replicas: Mutex::default(),
+            needed_by_sessions: Mutex::default(),
             needed_by_archive: Mutex::default(),
             needed_by_standby: Mutex::default(),
             maintaining: LongMutex::new(()),

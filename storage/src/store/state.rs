@@ -94,6 +94,7 @@ pub struct Store {
     pub(super) retain_bytes: AtomicU64,
     pub(super) needed_by_replicas: Mutex<NeededByReplicas>,
     pub(super) needed_by_psync_replicas: Mutex<NeededByReplicas>,
+    pub(super) needed_by_sessions: Mutex<Option<Lsn>>,
     pub(super) needed_by_archive: Mutex<NeededByArchive>,
     /// The first LSN that a standby lacks, and `standby-backlog` in bytes.
     pub(super) needed_by_standby: Mutex<(Option<Lsn>, u64)>,
@@ -210,6 +211,12 @@ impl Store {
     /// Sets which part of the log the replicas still need.
     pub fn set_needed_by_replicas(&self, needed: NeededByReplicas) {
         *self.needed_by_replicas.lock() = needed;
+    }
+
+    /// Keeps the log from this LSN on, within `wal-retain-size`, because its session notes may be needed after
+    /// an election.
+    pub fn set_needed_by_sessions(&self, lsn: Lsn) {
+        *self.needed_by_sessions.lock() = Some(lsn);
     }
 
     /// Sets which part of the log the psync replicas (Redis or Valkey servers that replicate this node) still
