@@ -45,12 +45,14 @@ impl ResumePoint {
     /// The point at the beginning of a session that is opened in `epoch`. `position` is the newest one that a
     /// master has sent.
     pub fn new(id: SessionId, start: Start, epoch: Epoch, position: Option<Position>) -> Self {
+        // A request that was blocked before a handover is known not to end a master.
+        let blocked = if let Start::Moved(session) = &start { session.blocked.clone() } else { None };
         Self {
             id,
             start: Some(start),
             state_number: 0,
-            known: Resumption { position, first_epoch: epoch.0, ..Resumption::default() },
-            blocked_at_ms: 0,
+            known: Resumption { position, blocked, first_epoch: epoch.0, ..Resumption::default() },
+            blocked_at_ms: crate::platform::monotonic_ms(),
             kept: VecDeque::new(),
             kept_from: 0,
             suspected: 0,
