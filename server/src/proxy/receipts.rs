@@ -17,7 +17,7 @@ const DIAL_MS_MAX: u64 = 200;
 pub async fn report(links: Rc<Links<Proxy>>) {
     let proxy = &links.forwarder;
     let deliveries = &proxy.deliveries;
-    let (mut renewed_ms, mut told_master) = (0, None);
+    let (mut renewed_ms, mut told_master, mut must_repeat) = (0, None, false);
     loop {
         let (now_ms, master) = (platform::monotonic_ms(), proxy.routes.borrow().master());
         // Without a master no client can pop, so the waiting outcomes do not grow.
@@ -26,11 +26,13 @@ pub async fn report(links: Rc<Links<Proxy>>) {
         {
             // A new master must learn about the tickets at once.
             let is_new = std::mem::replace(&mut told_master, master) != master;
-            if is_new {
-                deliveries.repeat_confirmations();
-            }
             let renews = is_new || now_ms >= renewed_ms + RENEWAL_MS;
             if renews {
+                // The confirmations are sent twice, because a master that does not know of its election yet
+                // passes them on to its predecessor.
+                if std::mem::replace(&mut must_repeat, is_new) || is_new {
+                    deliveries.repeat_confirmations();
+                }
                 renewed_ms = now_ms;
             }
             deliveries.check_clients(proxy.settings.get().confirm_ms, renews);
