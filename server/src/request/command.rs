@@ -59,13 +59,14 @@ pub(super) fn run_blocking(
     // When a blocked request runs again, it keeps the arguments that were resolved on its first run (XREAD …
     // $).
     let settled = session.retry.queue_position.as_ref().and_then(|position| position.arguments.clone());
-    // They may have come from a forwarder, and only the request itself has passed the permission check.
+    let settled: Option<Vec<&[u8]>> = settled.as_ref().map(|args| args.iter().map(|word| &**word).collect());
+    // They may have come from a forwarder, and only the request itself has passed the permission check. So
+    // they must name the same keys, also if the request has a `$` in place of a keyword.
     let settled = settled.filter(|settled| {
         settled.len() == call.args.len()
             && settled.iter().zip(call.args).all(|(new, old)| **new == **old || *old == b"$")
-            && call.key_indexes().all(|index| *settled[index] == *call.args[index])
+            && Call::new(call.id, call.spec, settled.as_slice()).keys().eq(call.keys())
     });
-    let settled: Option<Vec<&[u8]>> = settled.as_ref().map(|args| args.iter().map(|word| &**word).collect());
     let call = Call { args: settled.as_deref().unwrap_or(call.args), ..call };
     // Created before the route is checked, so that a blocked client is notified of every change of roles
     // after that check.

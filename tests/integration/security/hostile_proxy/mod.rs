@@ -10,7 +10,7 @@ use holdfast_harness::proxy::{MEMBER_OPTIONS, Proxy, SECRET};
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_net::wire::body;
 use holdfast_server::client::forwarding::messages::{
-    CREDIT_BYTES, Handover, Kind, MovedLogin, MovedSession, Start,
+    CREDIT_BYTES, Carried, Handover, Kind, MovedLogin, MovedSession, Start,
 };
 use holdfast_server::client::forwarding::resumption::{Mark, Positions, Resumable, Resumption};
 use holdfast_storage::slots::in_flight::Ticket;
@@ -62,6 +62,27 @@ fn a_proxy_can_neither_forge_nor_read_a_login_nor_revive_a_lost_permission() {
 
     admin.run_all(&["ACL SETUSER app resetpass >another"]);
     assert!(!link.is_accepted(&plain));
+}
+
+#[test]
+fn a_proxy_cannot_use_an_old_wait_to_read_a_stream_without_permission() {
+    let set = master("waits", &[]);
+    let (mut admin, mut link) = (set.client(0), Link::new(&set, 1));
+    admin.run_all(&["ACL SETUSER app on >word ~* +@all"]);
+    link.open(Start::New(None));
+    assert_eq!(link.say("AUTH app word"), "+OK\r\n");
+    link.send(Kind::Data, b"XREAD BLOCK 0 STREAMS events $\r\n");
+    wait_for("the client to block", TIMEOUT, || {
+        (admin.info::<u64>("blocked_clients") == 0).then(String::new)
+    });
+    link.send(Kind::Recall, &[]);
+    let waiting = body::decode::<Carried>(&link.next(Kind::Return).unwrap()).unwrap().start;
+    admin.run_all(&["ACL SETUSER app resetkeys ~other", "XADD events 1-0 field confidential"]);
+    for (request, refusal) in [("STREAMS events $", "-NOPERM"), ("$ $ $", "-ERR syntax")] {
+        link.open(waiting.clone());
+        let reply = link.say(&format!("XREAD BLOCK 0 {request}"));
+        assert!(reply.starts_with(refusal), "{reply}");
+    }
 }
 
 #[test]
