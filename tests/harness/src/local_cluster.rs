@@ -37,6 +37,8 @@ impl LocalCluster {
         let mut process = Command::new(self.binary)
             .args(["up", "--dir", &self.dir, "--port", &self.first_port.to_string(), "--"])
             .args(node_options)
+            // `up` must work in a shell that has the secret of another replica set's proxy.
+            .env("HOLDFAST_PROXY_SECRET", "of another replica set")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()

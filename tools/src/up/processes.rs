@@ -80,6 +80,9 @@ impl LocalNode {
             .stdin(input)
             .stdout(output.try_clone()?)
             .stderr(output);
+        // On a machine that runs a proxy for another replica set, these variables would replace the secret
+        // that the local proxy gets. A node of a sharded cluster would refuse to start.
+        command.env_remove("HOLDFAST_PROXY_SECRET").env_remove("HOLDFAST_PROXY_SECRET_PREVIOUS");
         // Each node has its own process group. So Ctrl-C reaches only this process, which stops the nodes in
         // order.
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
