@@ -112,7 +112,7 @@ impl Proxy {
                 ))
             }
             Err(ConnectError::Hello { error: HelloError::Tls(error), .. }) => Err(format!(
-                "TLS with {address} has failed: {error}. If the members have tls-replication yes, give the proxy a certificate with --tls-cert-file"
+                "TLS with {address} has failed: {error}. Check that this is a member's bus port, which is usually its port + 10000. If the members have tls-replication yes, give the proxy a certificate with --tls-cert-file"
             )),
             Err(error) => Err(error.to_string()),
         }

@@ -154,3 +154,11 @@ fn a_proxy_with_a_wrong_secret_is_alive_but_not_ready_and_says_why() {
     assert_eq!([wrong.get("/healthz").0, wrong.get("/readyz").0], [200, 503]);
     assert!(!wrong.log().contains("for members"));
 }
+
+#[test]
+fn a_proxy_that_is_given_a_port_for_clients_names_the_bus_port() {
+    let set = ReplicaSet::master_and_spare(SUITE, "proxy-wrong-port", &MEMBER_OPTIONS);
+    let address = set.service_address(0).to_string();
+    let proxy = Proxy::spawn(SUITE, &set, 0, holdfast_harness::proxy::SECRET, &["--member", &address]);
+    wait_for("advice", TIMEOUT, || Some(proxy.log()).filter(|log| !log.contains("bus port")));
+}
