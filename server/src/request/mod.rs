@@ -326,6 +326,11 @@ fn refuse(
 ) -> Outcome {
     // A command with wrong arguments is counted under its name.
     let row = CommandId::lookup(args[0]).map(|id| RowNumber::of(id, id.spec_for(args)));
+    if row.is_none() {
+        // The error repeats the arguments, and the command may be a misspelled AUTH. The journal looks at the
+        // session only after a request that may have changed it.
+        (session.has_secret_reply, session.may_have_changed) = (true, true);
+    }
     let Turn { is_called: was_called, shown_lsn, .. } = *turn;
     session.info.note_activity();
     let mut reply = ReplyWriter::new(&mut output.bytes, session.protocol);

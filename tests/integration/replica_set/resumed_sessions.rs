@@ -271,6 +271,11 @@ fn replies_that_may_contain_passwords_stay_out_of_the_log() {
         let replies = Vec::from_iter(commands.iter().map(|_| client.read().unwrap().flat()));
         passwords.push(replies[index][..64].to_owned());
     }
+    for mistake in ["LOGIN app sesame", "ACL SETUSER app sesame"] {
+        client.send_raw(format!("{mistake}\r\nINCR b\r\n").as_bytes()).unwrap();
+        assert!([(); 2].map(|()| client.read().unwrap().flat())[0].contains("sesame"));
+    }
+    passwords.push("sesame".to_owned());
     client.send_raw(b"ECHO harmless-reply\r\nINCR a\r\n").unwrap();
     assert_eq!([(); 2].map(|()| client.read().unwrap().flat()), ["harmless-reply", "3"]);
 

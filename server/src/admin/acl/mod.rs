@@ -22,8 +22,9 @@ pub fn acl(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let node = context.node;
     let table = node.users.table();
     let now_ms = context.call.data.now_ms();
+    // An error of SETUSER repeats the faulty rule, which may be a password.
     context.session.has_secret_reply |=
-        ["LIST", "GETUSER", "GENPASS"].iter().any(|name| is(arguments[1], name));
+        ["LIST", "GETUSER", "GENPASS", "SETUSER"].iter().any(|name| is(arguments[1], name));
     let reply = &mut context.call.reply;
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"setuser", [name, rules @ ..]) => return changes::set_user(context, name, rules),
