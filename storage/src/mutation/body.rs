@@ -1,10 +1,10 @@
 //! A record's body: the mutations of one record, one after the other.
 
-use holdfast_ids::NEEDS_NEWER;
+use holdfast_ids::{DatabaseId, NEEDS_NEWER};
 use serde::de::{self, DeserializeSeed, Deserializer, SeqAccess, Visitor};
 
 use super::Mutation;
-use super::fields::{Elements, Expiry};
+use super::fields::{DeleteReason, Elements, Expiry};
 use super::msgpack::{ARRAY_32, BIN_8, Encoder, FIX_ARRAY, FIX_ARRAY_MAX, UINT_64};
 use crate::message_pack::is_cut_short;
 
@@ -137,18 +137,31 @@ pub(crate) fn peek_key(body: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// Removes a byte string of fewer than 256 bytes from the front of `bytes`.
+#[inline]
+fn short_bin(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let [BIN_8, length, rest @ ..] = bytes else { return None };
+    rest.split_at_checked(usize::from(*length))
+}
+
 /// Fast path that decodes a body which only sets a key to a string, where key and string are each shorter
 /// than 256 bytes. This is the most common record, and decoding it with the generic decoder took an eighth of
-/// the startup time.
+/// the startup time. The body may end with a short note, as that of a forwarded SET does. The second value is
+/// the key of that note.
 #[inline]
-fn short_string(body: &[u8]) -> Option<Mutation<'_>> {
-    fn bin(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-        let [BIN_8, length, rest @ ..] = bytes else { return None };
-        rest.split_at_checked(usize::from(*length))
-    }
-    // One mutation of four elements, with the opcode of `SetString`.
-    let (key, rest) = bin(body.strip_prefix(&[FIX_ARRAY | 1, FIX_ARRAY | 4, 1])?)?;
-    let (value, expiry) = bin(rest)?;
+fn short_string(body: &[u8]) -> Option<(Mutation<'_>, Option<&[u8]>)> {
+    /// The selection of the system database, and the beginning of a `Delete`.
+    const NOTE: [u8; 6] = [FIX_ARRAY | 2, 23, 0xcc, DatabaseId::SYSTEM.0, FIX_ARRAY | 3, 4];
+    let (count, rest) = body.split_first()?;
+    // A mutation of four elements, with the opcode of `SetString`.
+    let (key, rest) = short_bin(rest.strip_prefix(&[FIX_ARRAY | 4, 1])?)?;
+    let (value, rest) = short_bin(rest)?;
+    let (expiry, rest) = rest.split_at_checked(if rest.first() == Some(&UINT_64) { 9 } else { 1 })?;
+    let note = match (count.wrapping_sub(FIX_ARRAY), rest) {
+        (1, []) => None,
+        (3, _) => Some(short_bin(rest.strip_prefix(&NOTE)?).filter(|(_, reason)| *reason == [0])?.0),
+        _ => return None,
+    };
     let expiry = match expiry {
         [0] => Expiry::Clear,
         [UINT_64, at_ms @ ..] => {
@@ -156,7 +169,7 @@ fn short_string(body: &[u8]) -> Option<Mutation<'_>> {
         }
         _ => return None,
     };
-    Some(Mutation::SetString { key: key.into(), value: value.into(), expiry })
+    Some((Mutation::SetString { key: key.into(), value: value.into(), expiry }, note))
 }
 
 /// Calls `each` with the mutations of a record's body, in order; returns how many there were. A
@@ -166,9 +179,12 @@ fn short_string(body: &[u8]) -> Option<Mutation<'_>> {
 /// When the body is not an array of known mutations; `each` was called for those before the first unknown
 /// one.
 pub fn decode_body<'a>(body: &'a [u8], mut each: impl FnMut(Mutation<'a>)) -> Result<usize, DecodeError> {
-    if let Some(mutation) = short_string(body) {
+    if let Some((mutation, note)) = short_string(body) {
         each(mutation);
-        return Ok(1);
+        let Some(key) = note else { return Ok(1) };
+        each(Mutation::Database { database: DatabaseId::SYSTEM });
+        each(Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+        return Ok(3);
     }
     let mut index = 0;
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(body);
@@ -221,5 +237,33 @@ impl<'de> Visitor<'de> for MutationVisitor {
         let opcode = elements.next()?;
         Mutation::read(opcode, &mut elements)?
             .ok_or_else(|| de::Error::custom(format_args!("unknown mutation opcode {opcode}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_string_with_a_note_takes_the_fast_path_and_other_bodies_do_not() {
+        let system = DatabaseId::SYSTEM;
+        for (expiry, database, reason, is_fast) in [
+            (Expiry::Clear, system, DeleteReason::Command, true),
+            (Expiry::At(1_700_000_000_000), system, DeleteReason::Command, true),
+            (Expiry::Clear, system, DeleteReason::Expired, false),
+            (Expiry::Clear, DatabaseId::IN_FLIGHT, DeleteReason::Command, false),
+        ] {
+            let mutations = [
+                Mutation::SetString { key: b"k"[..].into(), value: b"v"[..].into(), expiry },
+                Mutation::Database { database },
+                Mutation::Delete { key: b":note"[..].into(), reason },
+            ];
+            let (mut builder, mut decoded) = (BodyBuilder::default(), Vec::new());
+            mutations.iter().for_each(|mutation| builder.push(mutation));
+            let body = builder.finish();
+            assert_eq!(short_string(body).is_some(), is_fast);
+            assert_eq!(decode_body(body, |mutation| decoded.push(mutation)).unwrap(), 3);
+            assert_eq!(decoded, mutations);
+        }
     }
 }

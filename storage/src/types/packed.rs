@@ -48,6 +48,7 @@ impl Count for () {
 }
 
 /// Appends a length in LEB128.
+#[inline]
 pub(crate) fn put_length(bytes: &mut Vec<u8>, mut length: usize) {
     while length >= 0x80 {
         bytes.push(length as u8 | 0x80);
