@@ -213,8 +213,8 @@ impl Store {
         *self.needed_by_replicas.lock() = needed;
     }
 
-    /// Keeps the log from this LSN on, within `wal-retain-size`, because its session notes may be needed after
-    /// an election.
+    /// Keeps the log from this LSN on, within `wal-retain-size`, because its session notes may be needed
+    /// after an election.
     pub fn set_needed_by_sessions(&self, lsn: Lsn) {
         *self.needed_by_sessions.lock() = Some(lsn);
     }

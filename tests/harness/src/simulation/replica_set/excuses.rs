@@ -15,7 +15,7 @@ const REPORTED_AS_BLOCKED: Duration = Duration::from_millis(500);
 const TRIED_TWICE: &str = "a request was already given to two masters";
 const SHORT_NOTE: &str = "a write has run, but its reply is not in the log";
 
-/// A reason for which the design allows a connection to be closed.
+/// A reason for which the manual allows a connection to be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Excuse {
     /// The member that holds the client's socket has had a fault.
