@@ -184,7 +184,11 @@ impl Store {
             retain_bytes,
             ..LogUsers::default()
         };
-        users.lagging_replicas.extend(*self.needed_by_sessions.lock());
+        // The log for sessions must not take the space that writes and the next checkpoints need.
+        let for_sessions = *self.needed_by_sessions.lock();
+        let (for_sessions, bytes) = self.within_disk(for_sessions, retain_bytes);
+        let oldest_allowed = Lsn(users.end_lsn.0.saturating_sub(bytes));
+        users.lagging_replicas.extend(for_sessions.map(|lsn| lsn.max(oldest_allowed)));
         self.needed_by_archive.lock().only_user_below = oldest_to_keep(&users);
         (users.archive, users.archive_bytes) = self.kept_for_archive();
         (users.standby, users.standby_bytes) = self.kept_for_standby();
