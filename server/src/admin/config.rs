@@ -45,7 +45,11 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             context.session.has_secret_reply = true;
             get(node, patterns, caller, reply)
         }
-        (b"set", pairs) => return change(context, pairs, context.session.info.via_service_port),
+        (b"set", pairs) => {
+            // An error repeats an unknown name, which may be a part of a password.
+            context.session.has_secret_reply = true;
+            return change(context, pairs, context.session.info.via_service_port);
+        }
         (b"rewrite", []) => {
             let users = node.users.lines_to_save((*node.users.table().rules).clone());
             let users = users.map_err(CommandError::err)?;
@@ -82,6 +86,7 @@ pub fn stored(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"list", []) => list(node, &mut context.call.reply),
         (b"set", pairs) => {
+            context.session.has_secret_reply = true;
             pairs.iter().step_by(2).try_for_each(|name| storable(name).map(drop))?;
             return change(context, pairs, true);
         }

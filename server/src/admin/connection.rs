@@ -96,7 +96,10 @@ impl<'a> Hello<'a> {
 
 /// `HELLO [protover [AUTH username password] [SETNAME clientname]]`
 pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let Hello { protocol, login, name } = Hello::parse(context.call.arguments, context.session.protocol)?;
+    let parsed = Hello::parse(context.call.arguments, context.session.protocol);
+    // An error repeats an unknown option, which may be a password.
+    context.session.has_secret_reply |= parsed.is_err();
+    let Hello { protocol, login, name } = parsed?;
     if let Some((user, password)) = login {
         permission::log_in(context.node, context.session, Some(user), password)?;
     }

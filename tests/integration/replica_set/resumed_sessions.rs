@@ -271,7 +271,13 @@ fn replies_that_may_contain_passwords_stay_out_of_the_log() {
         let replies = Vec::from_iter(commands.iter().map(|_| client.read().unwrap().flat()));
         passwords.push(replies[index][..64].to_owned());
     }
-    for mistake in ["LOGIN app sesame", "ACL SETUSER app sesame"] {
+    for mistake in [
+        "LOGIN app sesame",
+        "ACL SETUSER app sesame",
+        "HELLO 2 sesame",
+        "CONFIG SET requirepass=sesame yes",
+        "HF.CONFIG SET requirepass=sesame yes",
+    ] {
         client.send_raw(format!("{mistake}\r\nINCR b\r\n").as_bytes()).unwrap();
         assert!([(); 2].map(|()| client.read().unwrap().flat())[0].contains("sesame"));
     }
