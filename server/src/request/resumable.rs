@@ -18,7 +18,7 @@ use crate::client::forwarding::resumption::Unresumed;
 use crate::client::session::saved::{login_of, save_for_election};
 use crate::client::session::{ReplyMode, Session};
 use crate::client::tracking::Caching;
-use crate::config::WriteAck;
+use crate::config::{Config, WriteAck};
 use crate::node::Node;
 use crate::platform::sabotage::{self, Switch};
 
@@ -126,6 +126,13 @@ pub fn save_state(node: &Node, session: &mut Session, journal: &mut Journal) {
     // With `write-ack local`, the next master may lack writes whose replies the client has.
     let keeps_writes = node.config.snapshot().write_ack == WriteAck::InSync;
     journal.set_state(save_for_election(session, &node.tracking).filter(|_| keeps_writes));
+}
+
+/// Makes the end of the next request call [`save_state`] if `write-ack` is `local`. The setting may have
+/// changed since the state was saved.
+#[inline]
+pub fn follow_write_ack(session: &mut Session, config: &Config) {
+    session.may_have_changed |= config.write_ack != WriteAck::InSync;
 }
 
 /// Gives the journal the session's login if the node's users have changed. The next master would refuse a

@@ -258,6 +258,17 @@ fn a_request_is_given_to_two_masters_at_most_unless_it_is_blocked() {
 }
 
 #[test]
+fn a_session_is_closed_if_its_master_has_changed_to_write_ack_local() {
+    let mut set = with_successor("ack-becomes-local");
+    let mut session = Forwarded::at(&set, 1, &[("INCR n", "1")]);
+    dialogue(&mut set.client(0), &[("CONFIG SET write-ack local", "OK")]);
+    // The second reply follows the mark of the first.
+    dialogue(&mut session.client, &[("INCR n", "2"), ("INCR n", "3")]);
+    set.kill9(0);
+    assert_closed(&mut session.client);
+}
+
+#[test]
 fn replies_that_may_contain_passwords_stay_out_of_the_log() {
     let set = ReplicaSet::formed_with_witness(SUITE, "secret-replies", &[]);
     let master = set.wait_until_settled();

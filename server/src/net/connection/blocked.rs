@@ -55,6 +55,7 @@ impl Connection {
             return Ok(self.session.info.service.session_epoch.is_recalled().then_some(Then::Leave));
         };
         let has_pop = self.reply(&answer, &waiting)?;
+        resumable::follow_write_ack(&mut self.session, &self.worker.node.config.snapshot());
         {
             let mut output = self.outlet.output.borrow_mut();
             output.journal.iter_mut().for_each(|journal| journal.unblock());

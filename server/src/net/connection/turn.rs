@@ -43,6 +43,9 @@ impl Connection {
         let mut output_max = output_max(&self.session, scratch.config());
         let allowed_bytes = bulk_writes.allowed_bytes(&self.worker, &self.session, bytes.len());
         let is_followed = resumable::is_followed(&self.session, &output);
+        if is_followed {
+            resumable::follow_write_ack(&mut self.session, scratch.config());
+        }
         let mut consumed = 0;
         let mut batch = Batch::default();
         let reason = loop {
