@@ -13,8 +13,13 @@ use crate::{SMALL_LOG, SUITE};
 
 /// The ports of `holdfast up --replica-set`.
 const PORTS: std::ops::Range<u16> = 7000..7010;
-/// The programs that the pages use besides holdfast.
-const PROGRAMS: [&str; 4] = ["cat", "head", "tail", "yes"];
+/// The standard programs, as far as the pages use them. This test also runs where only a shell is installed.
+const PROGRAMS: &str = r#"
+    cat() { read -r line <"$1"; echo "$line"; }
+    yes() { while echo "$*"; do :; done 2>/dev/null; }
+    head() { left=$2; while [ $((left -= 1)) -ge 0 ] && read -r line; do echo "$line"; done; }
+    tail() { while read -r line; do last=$line; done; echo "$last"; }
+"#;
 /// Where the tutorial's reader works.
 const FOLDER: &str = "/home/ada/tutorial";
 /// How `up` lists the options that this test adds.
@@ -44,7 +49,11 @@ struct Shell(tempfile::TempDir, u16);
 impl Shell {
     fn run(&self, line: &str) -> String {
         let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", line]).current_dir(self.0.path()).env_clear().env("PATH", self.0.path());
+        shell
+            .args(["-c", &format!("{PROGRAMS}{line}")])
+            .current_dir(self.0.path())
+            .env_clear()
+            .env("PATH", self.0.path());
         shell.env("HOLDFAST_NODE", format!("127.0.0.1:{}", self.1));
         Terminal::start(shell).screen()
     }
@@ -61,11 +70,6 @@ impl Drop for Shell {
 fn follow(page: &str, at_least: usize) {
     let shell = Shell(tempfile::tempdir().unwrap(), free_ports(PORTS.len() as u16));
     std::os::unix::fs::symlink(SUITE.binary, shell.0.path().join("holdfast")).unwrap();
-    for name in PROGRAMS {
-        let path = std::env::var_os("PATH").unwrap();
-        let program = std::env::split_paths(&path).map(|folder| folder.join(name)).find(|it| it.exists());
-        std::os::unix::fs::symlink(program.expect(name), shell.0.path().join(name)).unwrap();
-    }
     let folder = shell.0.path().canonicalize().unwrap().display().to_string();
     let moved = |port: u16| (shell.1 + port - PORTS.start).to_string();
     let marked =
