@@ -32,7 +32,9 @@ fn id(number: u8) -> NodeId {
 }
 
 fn identity(number: u8) -> Identity {
-    Identity::new(id(number), "s")
+    // All tests use the same ids, and one may get the port of another's stopped node. So each test has its
+    // own secret, which is the name of its thread.
+    Identity::new(id(number), std::thread::current().name().unwrap_or("main"))
 }
 
 fn voters(numbers: impl IntoIterator<Item = u8>) -> BTreeSet<NodeId> {
