@@ -337,7 +337,7 @@ impl Deliveries {
     }
 
     /// Forgets the tickets of a session that was interrupted before their replies were sent. The next master
-    /// finds these tickets in the session's notes. If the session is not resumed, nobody renews them, and
+    /// finds these tickets in the session's notes. If the session is not resumed, no node renews them, and
     /// their elements return to their lists.
     pub fn leave_to_next_master(client: &ClientInfo) {
         client.receipts.take(usize::MAX);

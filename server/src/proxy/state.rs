@@ -63,7 +63,7 @@ impl Proxy {
     /// # Errors
     /// When the certificates cannot be used, or the operating system provides no random bytes.
     pub fn new(config: Config) -> Result<Self, String> {
-        // Whoever knows this id can use the proxy's sealed sessions, so it is never shown.
+        // Anyone with this id can use the proxy's sealed sessions, so it is never shown.
         let mut id = [0; 20];
         platform::fill_with_secret(&mut id).map_err(|error| error.to_string())?;
         let certificates = Tls::of(&config)?.of_bus();

@@ -22,7 +22,7 @@ const REPLIES: u8 = 1;
 const REPLIES_AND_DETAILS: u8 = 2;
 const SHORT: u8 = 3;
 
-/// Identifies a forwarded session in the log. Whoever knows the id can ask a master for the session's
+/// Identifies a forwarded session in the log. Anyone with the id can ask a master for the session's
 /// replies, so the id is random, and is never shown.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct SessionId(pub u64);

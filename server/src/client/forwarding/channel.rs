@@ -111,7 +111,7 @@ pub enum Last {
     Close,
     /// The master no longer serves, and the session may be resumed on the next one ([`Kind::Interrupt`]).
     Interrupted,
-    /// The link has broken, or the forwarder has given up on this master.
+    /// The link has broken, or the forwarder has abandoned this master.
     Lost,
 }
 

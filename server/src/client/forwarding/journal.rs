@@ -183,7 +183,7 @@ impl Journal {
         self.noted_input = self.input + self.request_bytes;
     }
 
-    /// Takes back the newest request, whose reply of `reply_bytes` was discarded before any of it was sent.
+    /// Reverts the newest request, whose reply of `reply_bytes` was discarded before any of it was sent.
     pub fn undo_request(&mut self, reply_bytes: usize) {
         self.input -= self.request_bytes;
         self.origin = self.origin.wrapping_sub(reply_bytes as u64);

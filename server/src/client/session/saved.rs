@@ -106,7 +106,7 @@ pub fn save_for_election(session: &Session, tracking: &Tracking) -> Option<Moved
     });
     Some(MovedSession {
         login: login_of(session),
-        // Nobody watches the keys between the two masters.
+        // A change of a watched key during the election would go unnoticed.
         has_watched_key_changed: !session.watching.keys.is_empty() || session.watching.flag.load(Acquire),
         blocked: None,
         observed,

@@ -392,7 +392,7 @@ impl<F: Forwarder> Requests<'_, F> {
         while self.sent_last.is_none() {
             let room = std::task::ready!(channel.poll_credit(context));
             if !channel.unsent.borrow().is_empty() {
-                // The input of a client that has given up waiting must not run long afterwards.
+                // The input of a client that has timed out must not run long afterwards.
                 if client.has_left() && channel.with_resume_point(|point| point.is_repeating()) == Some(true)
                 {
                     return Poll::Ready(());

@@ -90,7 +90,7 @@ impl OpenChannel {
         self.dialed.start.get()
     }
 
-    /// Gives up on the master. Nothing more is accepted from it for this session.
+    /// Abandons the master. No further message from that master is accepted for this session.
     pub fn abandon(&self) {
         if !self.channel.has_ended() {
             let is_resumable = self.channel.with_resume_point(|_| ()).is_some();
