@@ -158,7 +158,9 @@ pub fn must_store_evaluated(
     {
         stored.clear();
     }
-    if stored.contains(&sha) || !node.resumes_sessions() || !hold(node, session, data)? {
+    // EVAL_RO runs during a pause of writes, and must then leave the log unchanged.
+    let is_paused = || node.pause.wait_if_held(true, platform::wall_clock_ms()).is_some();
+    if stored.contains(&sha) || !node.resumes_sessions() || is_paused() || !hold(node, session, data)? {
         return Ok(false);
     }
     let (name, notes) = (sha.to_string(), data.slot(SlotId::default()).keyspace(DatabaseId::SYSTEM));
