@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use holdfast_ids::SlotId;
+use holdfast_ids::{Lsn, SlotId};
 use holdfast_storage::checkpoint::pass::PassError;
 use holdfast_storage::repair::scrub::ScrubStats;
 use holdfast_storage::repair::sources::no_source;
@@ -19,6 +19,7 @@ use crate::client::shard_channels;
 use crate::cluster::route;
 use crate::config::MaxmemoryPolicy;
 use crate::node::Node;
+use crate::node::service_state::ServiceTarget;
 use crate::node::turns::TurnState;
 use crate::node::user_changes::FollowedUsers;
 use crate::platform;
@@ -121,7 +122,8 @@ pub async fn follow_shard_channels(node: Arc<Node>) {
 pub async fn once_a_second(node: Arc<Node>) {
     let mut sampled_ms = platform::monotonic_ms();
     let mut was_busy = false;
-    let mut log_ends = VecDeque::new();
+    let mut log_ends = RecentLogEnds::new(node.store.log().first_lsn());
+    keep_log_for_sessions(&node, &mut log_ends);
     loop {
         platform::sleep_ms(1000).await;
         assert!(
@@ -167,14 +169,37 @@ pub async fn once_a_second(node: Arc<Node>) {
 }
 
 /// Keeps the newest part of the log, even if a checkpoint covers it. If this member is elected, it searches
-/// that part for session notes. `log_ends` has the end of the log in each of the last seconds.
-fn keep_log_for_sessions(node: &Node, log_ends: &mut VecDeque<holdfast_ids::Lsn>) {
+/// that part for session notes.
+fn keep_log_for_sessions(node: &Node, log_ends: &mut RecentLogEnds) {
+    // The forwarders get no new positions while there is no master, however long that takes.
+    if matches!(node.service.service_route.borrow().target, ServiceTarget::To(..)) {
+        log_ends.add(node.store.log().positions().written_lsn());
+    }
+    if node.resumes_sessions() {
+        node.store.set_needed_by_sessions(log_ends.oldest());
+    }
+}
+
+/// The end of the log in each of the last seconds.
+struct RecentLogEnds(VecDeque<Lsn>);
+
+impl RecentLogEnds {
     /// The forwarders' positions are about a second old, and a silent master is replaced after five seconds.
     const KEPT_SECONDS: usize = 8;
-    if node.resumes_sessions() {
-        log_ends.truncate(KEPT_SECONDS);
-        log_ends.push_front(node.store.log().positions().written_lsn());
-        log_ends.iter().min().inspect(|lsn| node.store.set_needed_by_sessions(**lsn));
+
+    /// After a start, the earlier ends are not known, so the whole log from `first_lsn` on is kept at first.
+    fn new(first_lsn: Lsn) -> Self {
+        Self([first_lsn].into())
+    }
+
+    fn add(&mut self, end: Lsn) {
+        self.0.truncate(Self::KEPT_SECONDS);
+        self.0.push_front(end);
+    }
+
+    /// This is the lowest end, because an election can cut the log.
+    fn oldest(&self) -> Lsn {
+        *self.0.iter().min().expect("there is always an end")
     }
 }
 
@@ -404,6 +429,16 @@ pub async fn take_checkpoints(node: Arc<Node>, mut wanted: UnboundedReceiver<&'s
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_log_for_sessions_begins_eight_seconds_ago_or_where_it_began_at_the_start() {
+        let mut log_ends = RecentLogEnds::new(Lsn(5));
+        let oldest = (10..21).map(|end| {
+            log_ends.add(Lsn(end));
+            log_ends.oldest().0
+        });
+        assert_eq!(Vec::from_iter(oldest), [5, 5, 5, 5, 5, 5, 5, 5, 10, 11, 12]);
+    }
 
     #[test]
     fn the_scrub_rests_only_after_a_short_pass_that_left_no_damage() {

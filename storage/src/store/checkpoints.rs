@@ -270,3 +270,37 @@ impl Store {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use holdfast_ids::SlotId;
+
+    use super::super::StoreConfig;
+    use super::*;
+    use crate::mutation::{Expiry, Mutation};
+    use crate::slots::Scratch;
+
+    #[test]
+    fn the_log_for_sessions_is_kept_unless_it_exceeds_the_retained_size_or_the_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut config = StoreConfig { load_threads: 1, ..StoreConfig::default() };
+        config.log.segment_size = 1 << 20;
+        let store = Store::open(directory.path(), config).unwrap().0;
+        let mut scratch = Scratch::default();
+        let mut data = store.lock(&[SlotId::from_key(b"key")], clock::wall_clock_ms(), &mut scratch);
+        let (key, value) = (b"key"[..].into(), vec![1; 5000].into());
+        data.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear }).unwrap();
+        let end = data.commit().unwrap();
+        store.log().write_up_to(end).unwrap();
+
+        assert_eq!(store.oldest_to_keep(end), end);
+        store.set_needed_by_sessions(Lsn(100));
+        assert_eq!(store.oldest_to_keep(end), Lsn(100));
+        store.retain_bytes.store(1000, Ordering::Relaxed);
+        assert!(store.oldest_to_keep(end) >= Lsn(end.0 - 1000));
+        // No disk has room for the next two checkpoints of this size.
+        store.retain_bytes.store(1 << 20, Ordering::Relaxed);
+        store.checkpoint_log_size.store(1 << 60, Ordering::Relaxed);
+        assert_eq!(store.oldest_to_keep(end), end);
+    }
+}
