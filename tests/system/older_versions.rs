@@ -14,6 +14,7 @@ use holdfast_harness::client::Reply;
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
 use holdfast_harness::ports;
 use holdfast_harness::process::Node;
+use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::router::Router;
 
 const SUITE: Suite = crate::suite("older_versions");
@@ -183,6 +184,38 @@ fn upgrade_under_load(name: &str, leave: impl Fn(&ClusterUnderTest, usize)) {
     cluster.wait_until_whole();
     assert_eq!(written.lost(&cluster.ports()), Vec::<String>::new());
     assert_cluster_has(&cluster, &replies);
+}
+
+#[test]
+fn old_and_new_members_forward_to_each_other_and_sessions_survive_elections_after_the_upgrade() {
+    let mut set = ReplicaSet::stopped(SUITE, "upgrade-of-a-set", 3, OPTIONS);
+    set.nodes.iter_mut().for_each(|node| node.set_program(&older_program()));
+    set.restart_all();
+    set.form();
+    let mut count = 0;
+    let mut increment = |client: &mut holdfast_harness::client::Client| {
+        count += 1;
+        assert_eq!(client.call(&["INCR", "counter"]), Reply::Integer(count));
+    };
+    for upgraded in 0..3 {
+        set.stop(upgraded);
+        set.nodes[upgraded].set_program(&[SUITE.binary, "server"]);
+        set.restart(upgraded);
+        let master = set.wait_until_settled();
+        let mut clients = [0, 1, 2].map(|member| set.service_client(member));
+        clients.iter_mut().for_each(&mut increment);
+        if master != upgraded {
+            set.hand_over_to(upgraded);
+            clients.iter_mut().for_each(&mut increment);
+        }
+    }
+    let address = set.nodes[0].address().to_string();
+    run(Command::new(SUITE.binary).args(["upgrade", "finish", "--yes", "--node", &address]));
+    let master = set.wait_until_settled();
+    let mut client = set.service_client((master + 1) % 3);
+    increment(&mut client);
+    set.kill9(master);
+    increment(&mut client);
 }
 
 #[test]

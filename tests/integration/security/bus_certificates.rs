@@ -7,7 +7,9 @@ use std::process::{Command, Stdio};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
 use holdfast_harness::cluster_view;
 use holdfast_harness::ports::free_port;
-use holdfast_test_support::wait::TIMEOUT;
+use holdfast_harness::proxy::{self, Proxy};
+use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
 use tempfile::TempDir;
 
 use crate::tool::succeeded;
@@ -96,6 +98,25 @@ fn a_node_needs_both_the_secret_and_a_nodes_certificate_of_the_authority() {
     start(&mut cluster, 1, &[], &["--cluster-secret", "a secret"]);
     meet(&cluster, 1, 0);
     wait_until_linked(&cluster, &[0, 1]);
+}
+
+#[test]
+fn a_proxy_needs_a_certificate_of_the_authority_too() {
+    let files = certificates();
+    let own = with_certificate(&files, "0");
+    let own = own.iter().map(String::as_str).chain(["--tls-replication", "yes"]);
+    let set =
+        ReplicaSet::master_and_spare(SUITE, "proxies", &Vec::from_iter(own.chain(proxy::MEMBER_OPTIONS)));
+    let [accepted, foreign, without] = [Some("1"), Some("foreign"), None].map(|name| {
+        let options = name.map(|name| with_certificate(&files, name)).unwrap_or_default();
+        Proxy::spawn(SUITE, &set, 0, proxy::SECRET, &Vec::from_iter(options.iter().map(String::as_str)))
+    });
+    accepted.wait_for_metric("ready", 1);
+    assert!(accepted.client().call(&["SET", "key", "value"]).is_ok());
+    for refused in [foreign, without] {
+        wait_for("advice", TIMEOUT, || Some(refused.log()).filter(|log| !log.contains("certificate")));
+        assert_eq!(refused.get("/readyz").0, 503);
+    }
 }
 
 #[test]
