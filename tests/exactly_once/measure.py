@@ -5,7 +5,6 @@
     sessions   how long many sessions need to be back after a new master has been promoted
 """
 import argparse
-import os
 import resource
 import selectors
 import socket
@@ -24,45 +23,50 @@ CONNECTING_MAX = 100
 
 
 def cpu_seconds(process):
-    user, system = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()[11:13]
-    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+    """The scheduler counts nanoseconds, whereas /proc/PID/stat counts only hundredths of a second."""
+    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{process.pid}/task").glob("*/schedstat")) / 1e9
 
 
-def start_haproxy(replica_set, master):
-    port, configuration = free_port(), replica_set.processes.folder / "haproxy.cfg"
+def start_haproxy(replica_set, name, port_behind, bind_options="", server_options=""):
+    port, configuration = free_port(), replica_set.processes.folder / f"{name}.cfg"
     configuration.write_text(
-        "global\n nbthread 1\n maxconn 200\nlisten all\n mode tcp\n timeout connect 10s\n timeout client 1h\n"
-        f" timeout server 1h\n bind {HOST}:{port}\n server master {HOST}:{master.service_port}\n"
+        "global\n nbthread 1\n maxconn 200\nlisten all\n mode tcp\n timeout connect 10s\n timeout client 1h\n timeout server 1h\n"
+        f" bind {HOST}:{port} {bind_options}\n server master {HOST}:{port_behind} {server_options}\n"
     )
-    haproxy = replica_set.processes.start("haproxy", ["haproxy", "-db", "-f", configuration])
-    wait_until("HAProxy to forward", lambda: replica_set.info(port))
-    return haproxy, port
+    return replica_set.processes.start(name, ["haproxy", "-db", "-f", configuration]), port
+
+
+def start_haproxy_with_tls(replica_set, master):
+    """HAProxy with encrypted connections to the master's machine, like the proxy's. A second HAProxy decrypts, and is not counted."""
+    pem = replica_set.processes.folder / "haproxy.pem"
+    command = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN=master -keyout {pem}.key -out {pem}"
+    subprocess.run(command.split(), check=True, capture_output=True)
+    _, port = start_haproxy(replica_set, "haproxy-decrypting", master.service_port, bind_options=f"ssl crt {pem}")
+    return start_haproxy(replica_set, "haproxy-encrypting", port, server_options="ssl verify none")
 
 
 def measure_cpu(replica_set, options):
     master = replica_set.wait_until_whole()
-    ways = [(replica_set.proxy, replica_set.proxy_port), start_haproxy(replica_set, master)]
-    members = [member.process for member in replica_set.members]
+    plain, encrypted = start_haproxy(replica_set, "haproxy", master.service_port), start_haproxy_with_tls(replica_set, master)
+    ways = [(replica_set.proxy, replica_set.proxy_port), plain, encrypted]
+    for _, port in ways:
+        wait_until("HAProxy to forward", lambda: replica_set.info(port))
 
     def sample(forwarder, port, command, clients, pipeline):
-        """The microseconds per request of the forwarder alone, and of the forwarder and all members."""
-        requests = options.requests * min(pipeline, 4) // (4 if clients == 1 else 1)
-        before = [cpu_seconds(process) for process in (forwarder, *members)]
+        """The forwarder's microseconds per request."""
+        requests = options.requests * min(pipeline, 4) // (10 if clients == 1 else 1)
+        before = cpu_seconds(forwarder)
         load = f"-p {port} -a {replica_set.password} -t {command} -c {clients} -P {pipeline} -n {requests} -r 20000 -d 100"
         subprocess.run(["redis-benchmark", "-q", *load.split()], check=True, stdout=subprocess.DEVNULL)
-        used = [(cpu_seconds(process) - old) * 1e6 / requests for process, old in zip((forwarder, *members), before)]
-        return used[0], sum(used)
+        return (cpu_seconds(forwarder) - before) * 1e6 / requests
 
     print(f"Processor time per request in µs, the median of {options.rounds} rounds.\n")
-    print("| load | proxy | HAProxy | ratio | proxy and members | HAProxy and members | ratio |\n" + "|---" * 7 + "|")
+    print("| load | proxy | HAProxy | ratio | HAProxy with TLS | ratio |\n" + "|---" * 6 + "|")
     for load in LOADS:
-        # The two take turns, so that a change of the machine's speed affects both.
-        ours, theirs = zip(*([sample(*way, *load) for way in ways] for _ in range(options.rounds)))
-        cells = []
-        for column in 0, 1:
-            proxy, haproxy = (statistics.median(it[column] for it in samples) for samples in (ours, theirs))
-            cells += [f"{proxy:.2f}", f"{haproxy:.2f}", f"{proxy / haproxy:.2f}" if haproxy else "too few requests"]
-        print(f"| {load[0].upper()}, {load[1]} at a time, pipelines of {load[2]} | {' | '.join(cells)} |")
+        # The three take turns, so that a change of the machine's speed affects all of them.
+        proxy, *others = map(statistics.median, zip(*([sample(*way, *load) for way in ways] for _ in range(options.rounds))))
+        cells = "".join(f" {other:.2f} | {proxy / other:.2f} |" for other in others)
+        print(f"| {load[0].upper()}, {load[1]} at a time, pipelines of {load[2]} | {proxy:.2f} |{cells}")
 
 
 def expect(connection, wanted):
@@ -136,7 +140,7 @@ def main():
     parser.add_argument("what", choices=["cpu", "sessions"])
     parser.add_argument("--binary", required=True, help="the program holdfast")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--requests", type=int, default=200_000, help="in one round of 50 clients without pipelines")
+    parser.add_argument("--requests", type=int, default=100_000, help="in one round of 50 clients without pipelines")
     parser.add_argument("--sessions", type=int, default=10_000)
     options = parser.parse_args()
     sys.stdout.reconfigure(line_buffering=True)
