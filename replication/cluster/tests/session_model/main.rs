@@ -1,6 +1,5 @@
 //! Checks the protocol by which a forwarded session is to survive an election, with a crash at every step.
-//! docs/design/decisions/0035-sessions-survive-elections.md describes the protocol, which the server does not
-//! implement yet.
+//! docs/design/decisions/0035-sessions-survive-elections.md describes the protocol.
 //!
 //! The promise is that each request runs once and gets its own reply, or else the connection is closed.
 
@@ -10,7 +9,7 @@ mod steps;
 use std::collections::{BTreeSet, HashSet};
 
 use state::Request::{BlockingPop, Fatal, HugeRead, LongRead, Publish, Read, Select, Write};
-use state::{Closure, Record, Request, Rule, Session, World, value_after};
+use state::{Closure, Record, Request, Rule, Session, World, in_effect, value_after};
 use steps::{Model, Violation};
 
 /// Checks each reply that the client has received against the committed log.
@@ -22,6 +21,7 @@ fn check_replies(model: Model, world: &World) -> Result<(), Violation> {
             model.pipeline[..=number].iter().filter(|it| matches!(it, Write | BlockingPop)).count();
         // The reply must show the client's writes up to this request, and none of its later ones.
         let explains = |records: &[Record]| {
+            let records = &in_effect(records);
             value_after(records) == value
                 && records.iter().filter(|record| matches!(record, Record::Own { .. })).count() == own_writes
                 && (!is_write
@@ -29,6 +29,9 @@ fn check_replies(model: Model, world: &World) -> Result<(), Violation> {
         };
         if !(0..=committed.len()).any(|length| explains(&committed[..length])) {
             return Err("the committed log does not explain a reply");
+        }
+        if is_write && !in_effect(&world.log).iter().any(|record| record.is_write_of(number)) {
+            return Err("the client has the reply of an undone pop");
         }
     }
     Ok(())
@@ -44,7 +47,7 @@ fn is_served(model: Model, world: &World) -> bool {
 
 /// Visits every reachable world. Returns the reasons for which the connection can be closed.
 fn explore(model: Model) -> Result<BTreeSet<Closure>, Violation> {
-    let first = World { session: Some(Session::default()), ..World::default() };
+    let first = World { session: Some(Session::default()), indexed: Some(0), ..World::default() };
     let mut seen = HashSet::from([first.clone()]);
     let mut unvisited = vec![first];
     let mut closures = BTreeSet::new();
@@ -58,14 +61,14 @@ fn explore(model: Model) -> Result<BTreeSet<Closure>, Violation> {
         if progress.is_empty() && !is_served(model, &world) {
             return Err("the client waits forever");
         }
-        let next = progress.into_iter().chain(model.crashes(&world));
+        let next = progress.into_iter().chain(model.crashes(&world)).chain(model.suspensions(&world));
         unvisited.extend(next.filter(|next| seen.insert(next.clone())));
     }
     Ok(closures)
 }
 
 fn closures(pipeline: &'static [Request], crashes_max: u8) -> Vec<Closure> {
-    let found = explore(Model { pipeline, crashes_max, left_out: None });
+    let found = explore(Model { pipeline, crashes_max, suspensions_max: 0, left_out: None });
     Vec::from_iter(found.unwrap_or_else(|violation| panic!("{pipeline:?}: {violation}")))
 }
 
@@ -97,6 +100,30 @@ fn a_session_is_closed_where_nothing_can_be_proved() {
 }
 
 #[test]
+fn a_master_that_continues_in_its_epoch_closes_no_ordinary_session() {
+    for (pipeline, crashes_max, suspensions_max) in [
+        (&[Read, Write, Write][..], 0, 2),
+        (&[Write, BlockingPop, Read], 0, 2),
+        (&[BlockingPop, Write], 1, 1),
+    ] {
+        let model = Model { pipeline, crashes_max, suspensions_max, left_out: None };
+        assert_eq!(explore(model), Ok(BTreeSet::new()), "{pipeline:?}");
+    }
+}
+
+#[test]
+fn the_rules_for_a_master_that_continues_in_its_epoch_are_needed() {
+    for (rule, violation) in [
+        (Rule::SuspensionsRenewIndex, "a write runs twice"),
+        (Rule::UndonePopsCancelNotes, "the client has the reply of an undone pop"),
+    ] {
+        let model =
+            Model { pipeline: &[BlockingPop], crashes_max: 0, suspensions_max: 1, left_out: Some(rule) };
+        assert_eq!(explore(model).err(), Some(violation), "without {rule:?}");
+    }
+}
+
+#[test]
 fn every_rule_is_needed() {
     let cases: [(Rule, &[Request], u8, Violation); 11] = [
         (Rule::WritesHaveNotes, &[Write], 1, "a write runs twice"),
@@ -112,7 +139,7 @@ fn every_rule_is_needed() {
         (Rule::BlockedRequestsAreHarmless, &[BlockingPop], 3, "a blocked client is closed"),
     ];
     for (rule, pipeline, crashes_max, violation) in cases {
-        let model = Model { pipeline, crashes_max, left_out: None };
+        let model = Model { pipeline, crashes_max, suspensions_max: 0, left_out: None };
         assert_eq!(explore(model).err(), None, "with {rule:?}");
         assert_eq!(
             explore(Model { left_out: Some(rule), ..model }).err(),

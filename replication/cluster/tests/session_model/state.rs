@@ -34,7 +34,7 @@ pub enum Rule {
     NotesHaveTouchedState,
     /// A note that cannot hold its replies still says that the session must be closed.
     ShortNotes,
-    /// A new master sends recovered replies only when the first record of its epoch is committed.
+    /// A master resumes sessions only when the part of the log that it has searched is committed.
     RecoveredRepliesWait,
     /// A link's position counts for a session only after that session has been resumed on the link.
     PositionsFollowResumption,
@@ -48,6 +48,10 @@ pub enum Rule {
     OneReplay,
     /// A request that a master has reported as blocked may be given to any number of masters.
     BlockedRequestsAreHarmless,
+    /// A master that has suspended a session searches its log again, up to the new end.
+    SuspensionsRenewIndex,
+    /// The note of a pop does not count if the pop was undone.
+    UndonePopsCancelNotes,
 }
 
 /// Why the client's connection was closed.
@@ -89,6 +93,16 @@ pub enum Record {
         request: usize,
         note: Option<Note>,
     },
+    /// The pop of this request is undone, because its reply was never sent.
+    Undone {
+        request: usize,
+    },
+}
+
+impl Record {
+    pub fn is_write_of(&self, number: usize) -> bool {
+        matches!(self, Self::Own { request, .. } if *request == number)
+    }
 }
 
 /// A message from the master to the forwarder. A frame arrives completely or not at all.
@@ -167,7 +181,9 @@ pub struct World {
     pub log: Vec<Record>,
     /// This many records survive every election.
     pub committed: usize,
-    /// `None` between an election and the resumption of the session.
+    /// The master searches this many records for notes. `None` until it has begun to search.
+    pub indexed: Option<usize>,
+    /// `None` between an election or a suspension, and the resumption of the session.
     pub session: Option<Session>,
     /// The frames that are on their way to the forwarder, oldest first.
     pub link: Vec<Frame>,
@@ -176,12 +192,25 @@ pub struct World {
     pub forwarder: Forwarder,
     pub closure: Option<Closure>,
     pub elections: u8,
+    pub suspensions: u8,
     pub has_other_written: bool,
     pub publications: u8,
     pub fatal_runs: u8,
 }
 
+/// These records without the pops that were undone, and without the records that have undone them.
+pub fn in_effect(records: &[Record]) -> Vec<Record> {
+    let mut remaining = Vec::new();
+    for record in records {
+        match record {
+            Record::Undone { request } => remaining.retain(|earlier: &Record| !earlier.is_write_of(*request)),
+            _ => remaining.push(record.clone()),
+        }
+    }
+    remaining
+}
+
 /// The value of the counter after these records.
 pub fn value_after(records: &[Record]) -> usize {
-    records.iter().filter(|record| **record != Record::EpochStart).count()
+    in_effect(records).iter().filter(|record| **record != Record::EpochStart).count()
 }

@@ -1,7 +1,7 @@
 //! Everything that can happen next. A step fails with a description if it breaks the promise.
 
 use crate::state::{
-    Attempts, Closure, Frame, HeldReply, Mark, Note, Record, Reply, Request, Rule, Session, World,
+    Attempts, Closure, Frame, HeldReply, Mark, Note, Record, Reply, Request, Rule, Session, World, in_effect,
     value_after,
 };
 
@@ -15,6 +15,8 @@ pub struct Model {
     pub pipeline: &'static [Request],
     /// The most crashes that happen by chance. A fatal request causes further ones.
     pub crashes_max: u8,
+    /// How often a master may lose its majority and then continue in its epoch.
+    pub suspensions_max: u8,
     pub left_out: Option<Rule>,
 }
 
@@ -36,7 +38,11 @@ impl Model {
         next.extend(self.send_position(world));
         next.extend(receive_frame(world)?);
         match &world.session {
-            None => next.push(self.resume(world)),
+            None => match world.indexed {
+                None => next.push(World { indexed: Some(world.log.len()), ..world.clone() }),
+                Some(end) if end > world.committed && self.follows(Rule::RecoveredRepliesWait) => {}
+                Some(end) => next.push(self.resume(world, end)),
+            },
             Some(session) => {
                 next.extend(self.forward_request(world, session));
                 next.extend(self.send_reply(world, session));
@@ -49,6 +55,24 @@ impl Model {
     /// The worlds after a crash by chance.
     pub fn crashes(self, world: &World) -> Vec<World> {
         if world.elections - world.fatal_runs < self.crashes_max { elections(world) } else { Vec::new() }
+    }
+
+    /// The worlds after the master has suspended the session. The forwarder is told so after all earlier
+    /// frames. A pop whose reply was not sent may be undone, unless another write has followed it.
+    pub fn suspensions(self, world: &World) -> Vec<World> {
+        let is_possible = world.suspensions < self.suspensions_max && world.link.is_empty();
+        let Some(session) = world.session.as_ref().filter(|_| is_possible) else { return Vec::new() };
+        let mut suspended = World { session: None, suspensions: world.suspensions + 1, ..world.clone() };
+        let attempts = &mut suspended.forwarder.attempts;
+        attempts.may_have_run = attempts.may_have_run.max(session.received);
+        suspended.indexed.take_if(|_| self.follows(Rule::SuspensionsRenewIndex));
+        let last_write =
+            session.held.iter().rfind(|held| held.record.is_some()).map(|held| held.reply.request);
+        let undone =
+            last_write.filter(|request| self.pipeline[*request] == Request::BlockingPop).map(|request| {
+                World { log: [&world.log[..], &[Record::Undone { request }]].concat(), ..suspended.clone() }
+            });
+        undone.into_iter().chain([suspended]).collect()
     }
 
     /// The forwarder sends the next request, and with it confirms its mark.
@@ -124,11 +148,7 @@ impl Model {
 
     fn write(self, world: &mut World, session: &mut Session) -> Result<(), Violation> {
         let request = session.now.next_request;
-        if world
-            .log
-            .iter()
-            .any(|record| matches!(record, Record::Own { request: own, .. } if *own == request))
-        {
+        if in_effect(&world.log).iter().any(|record| record.is_write_of(request)) {
             return Err("a write runs twice");
         }
         let index = world.log.len();
@@ -182,8 +202,9 @@ impl Model {
         is_new.then(|| World { link, sent_position: position, ..world.clone() })
     }
 
-    /// The forwarder opens the session on the new master, which reads the session's notes from its log.
-    fn resume(self, world: &World) -> World {
+    /// The forwarder opens the session on the master, which reads the session's notes from the first `end`
+    /// records of its log.
+    fn resume(self, world: &World, end: usize) -> World {
         let forwarder = &world.forwarder;
         let closed = |closure| World { closure: Some(closure), ..world.clone() };
         let mut session = Session {
@@ -192,12 +213,12 @@ impl Model {
             attempts: forwarder.attempts,
             ..Session::default()
         };
-        let epoch_start = world.log.iter().rposition(|record| *record == Record::EpochStart);
-        let gate =
-            epoch_start.filter(|_| self.follows(Rule::RecoveredRepliesWait)).map_or(0, |index| index + 1);
-        for (index, record) in world.log.iter().enumerate().skip(forwarder.position) {
+        for (index, record) in world.log[..end].iter().enumerate().skip(forwarder.position) {
             let Record::Own { request, note: Some(note) } = record else { continue };
-            if *request < forwarder.mark.next_request {
+            let is_undone = world.log[index..end].contains(&Record::Undone { request: *request });
+            if *request < forwarder.mark.next_request
+                || is_undone && self.follows(Rule::UndonePopsCancelNotes)
+            {
                 continue;
             }
             let Note::Full { replies, state } = note else { return closed(Closure::ShortNote) };
@@ -207,7 +228,7 @@ impl Model {
             }
             for &reply in replies.iter().filter(|reply| reply.request >= forwarder.delivered.len()) {
                 let mark = (reply.request == *request).then_some(session.now);
-                session.held.push(HeldReply { reply, mark, gate, record: Some(index) });
+                session.held.push(HeldReply { reply, mark, gate: 0, record: Some(index) });
             }
         }
         let begun_replies = forwarder.delivered.len() + usize::from(forwarder.part.is_some());
@@ -240,6 +261,7 @@ fn elections(world: &World) -> Vec<World> {
     }
     let after = |kept| World {
         log: [&world.log[..kept], &[Record::EpochStart]].concat(),
+        indexed: None,
         session: None,
         link: Vec::new(),
         sent_position: forwarder.position,
