@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::super::findings::Finding;
-use super::excuses::Excuse;
 use super::plain_client::{Clients, PlainClient, Trouble};
 use crate::client::{Reply, encode};
 
@@ -45,7 +44,6 @@ impl Consumers {
     pub(super) async fn consume(self: Rc<Self>, mut client: PlainClient) {
         while client.connect().await {
             self.received.borrow_mut().insert(client.name.clone(), Vec::new());
-            client.set_excuse(Some(Excuse::UndonePop));
             while client.send(&encode(&["BRPOP", LISTS[0], LISTS[1], "1"])).await.is_ok() {
                 if client.all.trouble == Trouble::Faults && client.rng.u8(..50) == 0 {
                     // The consumer dies before it reads the reply.

@@ -128,6 +128,7 @@ impl Simulation {
     /// that hears no majority closes all its connections.
     fn lose_two_masters(&mut self, master: usize, excuses: &Excuses) -> Result<(), String> {
         let first_at = self.elapsed();
+        let serving_since = excuses.serving_since(first_at);
         excuses.note_fault(master);
         self.kill(master);
         let successor = self.run_until_logged(PROMOTED)?;
@@ -144,7 +145,7 @@ impl Simulation {
         }
         self.run_for(self.conditions.round_trip);
         self.run_for_a_moment(0..10);
-        excuses.double_failure.set(Some(DoubleFailure { first_at, replaced_at }));
+        excuses.double_failure.set(Some(DoubleFailure { first_at, serving_since, replaced_at }));
         self.crash_for(successor, 500..2500, excuses);
         Ok(())
     }

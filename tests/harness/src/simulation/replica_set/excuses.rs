@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use super::super::trace::Trace;
 
-/// A master has reported a request as blocked after this time, even over slow links.
+/// A master that runs requests has reported a request as blocked after this time, even over slow links.
 const REPORTED_AS_BLOCKED: Duration = Duration::from_millis(500);
-/// The reasons that a master logs for [`Excuse::TwoMasters`] and for [`Excuse::UndonePop`].
+/// The reason that a master logs for [`Excuse::TwoMasters`].
 const TRIED_TWICE: &str = "a request was already given to two masters";
-const SHORT_NOTE: &str = "a write has run, but its reply is not in the log";
 
 /// A reason for which the manual allows a connection to be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,8 +27,6 @@ pub(super) enum Excuse {
     UnloggedRequest,
     /// An outstanding reply is too long for a note.
     TooLong,
-    /// The old master has recently undone a pop of this client, so the reply in the pop's note is wrong.
-    UndonePop,
 }
 
 impl Excuse {
@@ -40,7 +37,6 @@ impl Excuse {
             Self::TwoMasters => "closed-two-masters",
             Self::Subscriber => "closed-subscribers",
             Self::UnloggedRequest => "closed-unlogged",
-            Self::UndonePop => "closed-undone-pop",
             Self::TooLong => "closed-too-long",
         }
     }
@@ -66,6 +62,9 @@ pub(super) struct Activity {
 pub(super) struct DoubleFailure {
     /// When the first master failed.
     pub(super) first_at: Duration,
+    /// Since when clients had been getting replies without a long pause then. After a handover, a master may
+    /// wait for a second before it runs any request.
+    pub(super) serving_since: Duration,
     /// When the second master was elected. No later request can have been given to the first master.
     pub(super) replaced_at: Duration,
 }
@@ -78,6 +77,8 @@ pub(super) struct Excuses {
     recovered_at: RefCell<BTreeMap<usize, Duration>>,
     /// This is set from the second failure until the replica set has recovered.
     pub(super) double_failure: Cell<Option<DoubleFailure>>,
+    /// The first and the last of the newest replies that have followed each other without a long pause.
+    replies: Cell<(Duration, Duration)>,
     /// The excused connections, by name.
     pub(super) closed: RefCell<BTreeMap<String, Excuse>>,
 }
@@ -93,6 +94,17 @@ impl Excuses {
         self.recovered_at.borrow_mut().insert(member, Duration::MAX);
     }
 
+    /// Notes that a client has got a reply.
+    pub(super) fn note_reply(&self, now: Duration) {
+        self.replies.set((self.serving_since(now), now));
+    }
+
+    /// See [`DoubleFailure::serving_since`].
+    pub(super) fn serving_since(&self, now: Duration) -> Duration {
+        let (first, last) = self.replies.get();
+        if now > last + REPORTED_AS_BLOCKED / 2 { now } else { first }
+    }
+
     /// Notes that all members have recovered.
     pub(super) fn note_recovery(&self, now: Duration) {
         self.recovered_at.borrow_mut().values_mut().for_each(|at| *at = now.min(*at));
@@ -102,17 +114,17 @@ impl Excuses {
     /// Returns the excuse for a closed connection, if it has one, and records it.
     pub(super) fn excuse(&self, connection: &str, activity: Activity) -> Option<Excuse> {
         let Activity { member, address, asked_at, is_blocking, excuse } = activity;
-        // These two excuses fit many connections, so they must not hide one that was closed for another
-        // reason.
+        // This excuse fits many connections, so it must not hide one that was closed for another reason.
         let is_logged = |why| {
             address.is_some_and(|client| self.trace.has_since(0, &format!("client={client} why={why}")))
         };
-        let excuse = excuse.filter(|excuse| *excuse != Excuse::UndonePop || is_logged(SHORT_NOTE));
         let has_member_failed = self.recovered_at.borrow().get(&member).is_some_and(|at| asked_at < *at);
-        let has_met_both =
-            self.double_failure.get().is_some_and(|DoubleFailure { first_at, replaced_at }| {
-                asked_at <= replaced_at && !(is_blocking && asked_at + REPORTED_AS_BLOCKED < first_at)
-            });
+        let has_met_both = self.double_failure.get().is_some_and(
+            |DoubleFailure { first_at, serving_since, replaced_at }| {
+                asked_at <= replaced_at
+                    && !(is_blocking && asked_at.max(serving_since) + REPORTED_AS_BLOCKED < first_at)
+            },
+        );
         let excuse = has_member_failed
             .then_some(Excuse::OwnMember)
             .or(excuse)

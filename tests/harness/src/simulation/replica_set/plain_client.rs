@@ -225,7 +225,10 @@ impl PlainClient {
         let read = self.connection.as_mut().ok_or(Closed)?.read_within(self.all.timeout + blocked).await;
         match read.map_err(|error| self.on_closed(&error))? {
             Reply::Error(text) => Err(self.on_error(&text)),
-            reply => Ok(reply),
+            reply => {
+                self.all.excuses.note_reply(now());
+                Ok(reply)
+            }
         }
     }
 
