@@ -145,7 +145,8 @@ impl QueuedClient for QueueEntry {
         let taken = expired.and_then(|()| (self.command.take)(data, &mut reply, &args, Some(key)));
         if let Some(popped) = &self.popped {
             let deliveries = &self.node.deliveries;
-            let elements = deliveries.take_pop(data, &self.client, &config, Some(self.began_ns));
+            let noted_for = self.note.as_ref().map(|note| note.request);
+            let elements = deliveries.take_pop(data, &self.client, &config, Some(self.began_ns), noted_for);
             *popped.lock() = elements.map(|elements| Unclaimed::new(deliveries, elements));
         }
         // If the log refuses the change, as when its disk is full, the element stays in the key and the

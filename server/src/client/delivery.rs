@@ -13,6 +13,7 @@ use holdfast_protocol::command_table::CommandId;
 use holdfast_protocol::glob;
 use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::slots::in_flight::{self, Ticket};
+use holdfast_storage::slots::session_notes::NotedRequest;
 use holdfast_storage::slots::{LockedSlots, Pop};
 use holdfast_storage::store::Store;
 use serde::{Deserialize, Serialize};
@@ -211,6 +212,8 @@ pub struct Deliveries {
     pub has_work: Notify,
     /// The number of batches of work that were taken from `pending` and are not finished yet.
     pub under_way: AtomicU64,
+    /// Locked while work that was taken from `pending` is applied to this node's slots.
+    pub applying: Mutex<()>,
     next_number: AtomicU64,
     /// Until this time, a client's close does not confirm the receipt of popped elements (monotonic clock,
     /// ms).
@@ -224,7 +227,8 @@ impl Deliveries {
     }
 
     /// Takes what a command has just popped for `client` ([`LockedSlots::expect_pop`]). Elements of
-    /// `at-least-once-keys` are kept in flight. For `blocked_ns`, see [`Resets::on_pop`].
+    /// `at-least-once-keys` are kept in flight. For `blocked_ns`, see [`Resets::on_pop`], and for
+    /// `noted_for`, see [`Pop::noted_for`].
     #[inline(never)]
     pub fn take_pop(
         &self,
@@ -232,9 +236,10 @@ impl Deliveries {
         client: &ClientInfo,
         config: &Config,
         blocked_ns: Option<u64>,
+        noted_for: Option<NotedRequest>,
     ) -> Option<Taken> {
         let mut pop = data.take_pop()?;
-        pop.noted_for = client.service.session_id.get().copied();
+        pop.noted_for = noted_for;
         if !pop.is_of_list()
             || !is_at_least_once(pop.key(), config)
             || sabotage::is_on(Switch::PopsNotKeptInFlight)
@@ -275,6 +280,13 @@ impl Deliveries {
     pub fn undo(&self, pops: impl IntoIterator<Item = Pop>) {
         self.pending.lock().pops.extend(pops);
         self.has_work.notify_one();
+    }
+
+    /// Whether all elements that are to return to their lists have returned, as far as that is possible.
+    pub fn has_returned_all(&self) -> bool {
+        let Some(_applying) = self.applying.try_lock() else { return false };
+        let pending = self.pending.lock();
+        pending.pops.is_empty() && pending.notices.iter().all(|(fate, _)| *fate != Fate::NotReceived)
     }
 
     /// Records what happened to the elements of these tickets.

@@ -69,8 +69,13 @@ pub async fn run(node: Arc<Node>) {
         let has_elements = node.store.slots().counts_of(DatabaseId::IN_FLIGHT).0 > 0;
         let sweeps = sweeper.begin_round(&node, has_elements, is_due);
         node.deliveries.under_way.fetch_add(1, SeqCst);
-        for (slot, work) in sort_pending(&node, sweeps, confirmations.by_close, &mut outboxes, &mut sweeper) {
-            turn.during(|| work.apply(&node, slot, &mut scratch));
+        {
+            let _applying = node.deliveries.applying.lock();
+            for (slot, work) in
+                sort_pending(&node, sweeps, confirmations.by_close, &mut outboxes, &mut sweeper)
+            {
+                turn.during(|| work.apply(&node, slot, &mut scratch));
+            }
         }
         node.deliveries.under_way.fetch_sub(1, SeqCst);
         if sweeps {

@@ -452,6 +452,13 @@ impl Node {
         crate::cluster::route::served_epoch(&self.replica_set()?.view().routes)
     }
 
+    /// As [`Self::served_epoch`], but also `None` while this master has no lease, or cannot use its data.
+    pub fn working_epoch(&self) -> Option<holdfast_ids::Epoch> {
+        let has_lease = self.replica_set()?.has_lease();
+        let has_data = self.store.slots().are_open_to_commands() && !self.store.log().is_poisoned();
+        self.served_epoch().filter(|_| has_lease && has_data)
+    }
+
     /// The cluster, if this client may see it. Clients of `service-port` see no cluster.
     pub fn cluster_of(&self, session: &Session) -> Option<&holdfast_replication::Handle> {
         self.cluster.as_ref().filter(|_| !session.info.via_service_port)

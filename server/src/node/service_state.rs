@@ -11,7 +11,7 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, watch};
 
 use crate::client::forwarding::messages::Handover;
-use crate::client::forwarding::recovery::NoteIndex;
+use crate::client::forwarding::recovery::{NoteIndex, Suspensions};
 
 /// The target of `service-port`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,6 +95,8 @@ pub struct ServiceState {
     pub long_script: watch::Sender<u64>,
     /// The session notes of earlier masters, from which this master resumes sessions.
     pub note_index: tokio::sync::Mutex<Option<NoteIndex>>,
+    /// The sessions that this master has suspended.
+    pub suspensions: Suspensions,
 }
 
 impl ServiceState {
@@ -127,6 +129,7 @@ impl Default for ServiceState {
             worker_beats: WorkerBeats::default(),
             long_script: watch::Sender::new(0),
             note_index: tokio::sync::Mutex::default(),
+            suspensions: Suspensions::default(),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use holdfast_ids::{DatabaseId, Epoch};
 
-use super::session_notes::SessionId;
+use super::session_notes::NotedRequest;
 use crate::mutation::ListEnd;
 use crate::platform::locks::Mutex;
 use crate::types::List;
@@ -35,8 +35,8 @@ pub struct Pop {
     /// Used instead of `bytes` when many elements were popped from a list. Holds the list's expiry time and
     /// the nodes that were removed from the list.
     pub(super) taken: Option<Box<(u64, List)>>,
-    /// The session whose note has the pop's reply. Undoing the pop invalidates that note.
-    pub noted_for: Option<SessionId>,
+    /// The request whose session note has the pop's reply. Undoing the pop cancels that note.
+    pub noted_for: Option<NotedRequest>,
 }
 
 impl Pop {

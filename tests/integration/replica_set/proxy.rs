@@ -82,6 +82,30 @@ fn sessions_outlive_a_handover_a_crash_and_a_silent_master() {
 }
 
 #[test]
+fn sessions_outlive_a_master_that_loses_its_majority_and_then_continues() {
+    let options = [&MEMBER_OPTIONS[..], &["--cluster-replica-no-failover", "yes"]].concat();
+    let set = ReplicaSet::formed(SUITE.with_medium_timers(), "proxy-minority", &options);
+    let proxy = Proxy::started(SUITE, &set, 0, &[]);
+    let [mut idle, mut blocked, mut producer] = [(); 3].map(|()| proxy.client());
+    dialogue(&mut idle, &[("SELECT 3", "OK"), ("INCR kept", "1")]);
+    send(&mut blocked, "BRPOP jobs 0");
+    wait_for_blocked(&set, 0, 1);
+    let mut observer = set.client(0);
+    count_through(&proxy, |await_progress| {
+        (1..3).for_each(|member| set.pause(member));
+        // The job is popped, but its reply cannot be sent. So the pop is undone when the session is suspended.
+        send(&mut producer, "LPUSH jobs first");
+        proxy.wait_for_metric("ready", 0);
+        (1..3).for_each(|member| set.resume(member));
+        await_progress();
+    });
+    assert_eq!([&mut producer, &mut blocked].map(|it| it.read().unwrap().flat()), ["1", "jobs first"]);
+    dialogue(&mut idle, &[("INCR kept", "2"), ("SELECT 0", "OK"), ("LLEN jobs", "0")]);
+    assert!(observer.info::<u64>("resumed_sessions") >= 4);
+    proxy.wait_for_metric("master_changes_total", 0);
+}
+
+#[test]
 fn timed_a_master_that_runs_one_long_command_keeps_the_proxys_clients_and_its_script_can_be_killed() {
     let options = ["--cluster-node-timeout", "1000", "--io-threads", "1"];
     let set = ReplicaSet::master_and_spare(SUITE, "proxy-busy", &[&MEMBER_OPTIONS[..], &options].concat());

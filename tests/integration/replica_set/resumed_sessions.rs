@@ -258,6 +258,22 @@ fn a_request_is_given_to_two_masters_at_most_unless_it_is_blocked() {
 }
 
 #[test]
+fn a_recovered_write_is_not_acknowledged_by_a_master_with_too_few_replicas() {
+    let mut set = with_successor("too-few-replicas");
+    set.wait_until_settled();
+    (0..3).for_each(|member| {
+        dialogue(&mut set.client(member), &[("CONFIG SET min-replicas-to-write 2", "OK")])
+    });
+    let [mut writer, mut idle] = [(); 2].map(|()| Forwarded::at(&set, 3, &[]));
+    set.pause(2);
+    writer.run_unanswered(&set, 0, &["INCR n"], "cmd=incr ");
+    fail_over(&mut set);
+    assert_closed(&mut writer.client);
+    assert!(set.nodes[1].log().contains("too few replicas to acknowledge it"));
+    dialogue(&mut idle.client, &[("GET n", "1")]);
+}
+
+#[test]
 fn a_session_is_closed_if_its_master_has_changed_to_write_ack_local() {
     let mut set = with_successor("ack-becomes-local");
     let mut session = Forwarded::at(&set, 1, &[("INCR n", "1")]);
@@ -306,10 +322,19 @@ fn replies_that_may_contain_passwords_stay_out_of_the_log() {
 }
 
 #[test]
-fn the_stored_scripts_of_eval_leave_room_for_keys() {
+fn the_stored_scripts_of_eval_respect_a_pause_of_writes_and_leave_room_for_keys() {
     let set = ReplicaSet::formed_with_witness(SUITE, "script-memory", &["--maxmemory", "64mb"]);
     let master = set.wait_until_settled();
     let mut client = set.service_client(2);
+    let log_end = || info_number(set.nodes[master].address(), "log_written_lsn").unwrap();
+    dialogue(&mut client, &[("CLIENT PAUSE 600000 WRITE", "OK")]);
+    let (script, before) = (format!("return 1 --{}", "x".repeat(5000)), log_end());
+    assert_eq!(client.call(&["EVAL_RO", &script, "0"]).flat(), "1");
+    assert!(log_end() < before + 5000);
+    dialogue(&mut client, &[("CLIENT UNPAUSE", "OK")]);
+    assert_eq!(client.call(&["EVAL_RO", &script, "0"]).flat(), "1");
+    assert!(log_end() > before + 5000);
+
     for number in 0..8 {
         let script = format!("return {number} --{}", "x".repeat(400_000));
         assert_eq!(client.call(&["EVAL_RO", &script, "0"]).flat(), number.to_string());

@@ -111,6 +111,8 @@ pub enum Last {
     Close,
     /// The master no longer serves, and the session may be resumed on the next one ([`Kind::Interrupt`]).
     Interrupted,
+    /// The master does not serve now, and may resume the session later ([`Kind::Suspend`]).
+    Suspended,
     /// The link has broken, or the forwarder has abandoned this master.
     Lost,
 }
@@ -506,7 +508,7 @@ impl Channel {
     /// client.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let mut state = self.state.borrow_mut();
-        if matches!(state.last, Some(Last::Close | Last::Interrupted | Last::Lost)) {
+        if matches!(state.last, Some(Last::Close | Last::Interrupted | Last::Suspended | Last::Lost)) {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
         let count = bytes.len().min(state.credit);

@@ -9,7 +9,9 @@ use std::collections::VecDeque;
 
 use holdfast_ids::Lsn;
 use holdfast_storage::slots::in_flight::Ticket;
-use holdfast_storage::slots::session_notes::{NotedReplies, SessionId, SessionNote};
+use holdfast_storage::slots::session_notes::{
+    NotedOutcome, NotedReplies, NotedRequest, SessionId, SessionNote,
+};
 use holdfast_storage::standby::format::Position;
 
 use super::resumption::{Confirmation, Mark, MarkDetails, NoteDetails, NumberedState};
@@ -168,6 +170,12 @@ impl Journal {
         }
     }
 
+    /// The running request, as its note names it.
+    #[inline]
+    pub fn running_request(&self) -> NotedRequest {
+        NotedRequest { session: self.id, input_end: self.input + self.request_bytes }
+    }
+
     /// Counts `length` bytes of input that are not a request.
     pub fn skip_input(&mut self, length: usize) {
         self.input += length as u64;
@@ -290,7 +298,7 @@ impl Journal {
         self.noted_input = self.input + self.request_bytes;
         self.noted_output = Some(output_end);
         let contents = details.as_deref().ok().zip(self.uncovered_output(unsent));
-        encode_note(self.id, self.noted_input, output_end, contents, &mut key);
+        encode_note(self.running_request(), output_end, contents, &mut key);
         self.key = key;
         &self.key
     }
@@ -304,7 +312,7 @@ impl Journal {
     pub fn short_note(&mut self) -> &[u8] {
         self.ticket = None;
         self.noted_input = self.input + self.request_bytes;
-        encode_note(self.id, self.noted_input, 0, None, &mut self.key);
+        encode_note(self.running_request(), 0, None, &mut self.key);
         &self.key
     }
 
@@ -315,7 +323,7 @@ impl Journal {
             let output_end = self.offset(unsent.end());
             Some((output_end, self.uncovered_output(unsent)?.concat(), self.state_for_note(None).ok()?))
         });
-        PreparedNote { id: self.id, input_end: self.input + self.request_bytes, earlier }
+        PreparedNote { request: self.running_request(), earlier }
     }
 
     // ---- marks ----
@@ -415,8 +423,7 @@ impl Journal {
 /// they are missing or too long.
 #[inline]
 fn encode_note(
-    session: SessionId,
-    input_end: u64,
+    request: NotedRequest,
     output_end: u64,
     contents: Option<(&[u8], [&[u8]; 2])>,
     key: &mut Vec<u8>,
@@ -424,15 +431,15 @@ fn encode_note(
     let contents = contents
         .filter(|(details, [first, second])| details.len() + first.len() + second.len() <= NOTE_BYTES_MAX);
     let replies = contents.map(|(details, [bytes, _])| NotedReplies { output_end, bytes, details });
-    SessionNote { session, input_end, replies }.encode(key);
+    SessionNote { request, outcome: replies.map_or(NotedOutcome::Short, NotedOutcome::Replies) }.encode(key);
     // The replies are the last part of a note.
     key.extend_from_slice(contents.map_or(&[], |(_, [_, second])| second));
 }
 
 /// The note for a blocked request, as far as it is known before the request is served.
 pub struct PreparedNote {
-    id: SessionId,
-    input_end: u64,
+    /// The blocked request.
+    pub request: NotedRequest,
     /// The offset at which the reply will begin, the uncovered output before it, and the state for the note.
     earlier: Option<(u64, Vec<u8>, Option<Box<MovedSession>>)>,
 }
@@ -445,9 +452,9 @@ impl PreparedNote {
             Some((reply_start, output, state)) => {
                 let details = NoteDetails { state: state.clone(), ticket, waits_for_disk: false }.encode();
                 let output_end = reply_start + reply.len() as u64;
-                encode_note(self.id, self.input_end, output_end, Some((&details, [output, reply])), &mut key);
+                encode_note(self.request, output_end, Some((&details, [output, reply])), &mut key);
             }
-            None => encode_note(self.id, self.input_end, 0, None, &mut key),
+            None => encode_note(self.request, 0, None, &mut key),
         }
         key
     }
@@ -480,7 +487,7 @@ mod tests {
         journal.begin_request(1);
         let key = journal.note(unsent, 1, None, false).to_vec();
         journal.end_request(unsent.end());
-        let noted = SessionNote::decode(&key).unwrap().replies?;
+        let noted = SessionNote::decode(&key).unwrap().replies()?;
         Some((noted.bytes.to_vec(), NoteDetails::decode(noted.details).unwrap().state))
     }
 

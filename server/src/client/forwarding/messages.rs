@@ -92,6 +92,9 @@ pub enum Kind {
     Resumed = 23,
     /// The channel has ended, but the session may be resumed on the next master.
     Interrupt = 24,
+    /// From the master: as `Interrupt`, but this master can also resume the session itself, if it begins to
+    /// serve again in the same epoch.
+    Suspend = 25,
 }
 
 /// One message.
@@ -120,7 +123,7 @@ impl<'a> Message<'a> {
     /// truncated or of an unknown kind.
     pub fn read(frame: &mut &'a [u8]) -> Option<Self> {
         use Kind::*;
-        const KINDS: [Kind; 24] = [
+        const KINDS: [Kind; 25] = [
             Open,
             Data,
             Credit,
@@ -145,6 +148,7 @@ impl<'a> Message<'a> {
             Positions,
             Resumed,
             Interrupt,
+            Suspend,
         ];
         let (number, rest) = frame.split_first()?;
         let kind = *KINDS.get(usize::from(*number).checked_sub(1)?)?;

@@ -32,13 +32,16 @@ pub struct ResumePoint {
     is_interrupted: bool,
 }
 
-/// Whether a master's failure may have been caused by a request that it was running.
+/// How a session has lost its master. Only if the master has vanished, a request may have been the cause.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MasterEnd {
     /// The master has died, or has stopped answering.
     Vanished,
     /// The master has itself reported that it no longer serves.
     SteppedDown,
+    /// The master has reported that it does not serve now, for example because it has lost its majority. It
+    /// may continue in the same epoch.
+    Suspended,
 }
 
 impl ResumePoint {

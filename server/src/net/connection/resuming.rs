@@ -206,7 +206,11 @@ async fn recover(
     let mut guard = node.service.note_index.lock().await;
     let positions = node.store.log().positions();
     let index = match &mut *guard {
-        Some(index) if index.epoch == epoch && !positions.has_dropped(index.end) => index,
+        Some(index)
+            if index.scope == node.service.suspensions.scope(epoch) && !positions.has_dropped(index.end) =>
+        {
+            index
+        }
         other => other.insert(begin_index(node, epoch).await?),
     };
     // With `write-ack local`, the client may have been told about writes that this master lacks.
@@ -217,17 +221,18 @@ async fn recover(
     }
     if resumption.given_once > resumption.input
         && let Some(search) =
-            index.search(search_start(resumption, &node.store.log().epoch_history(), index.end.lsn))
+            index.search(search_start(resumption, &node.store.log().epoch_history(), index.end.lsn))?
     {
         let store = node.store.clone();
         let found = platform::spawn_blocking(move || search(store.log())).await;
-        index.add(found.map_err(|_| Obstacle::NotMaster)??);
+        index.add(found.map_err(|_| Obstacle::NotMaster)?)?;
         platform::spawn(forget_notes(node.clone()));
     }
     let end = index.end;
     if sabotage::is_on(Switch::NotedReadsRunAgain) {
-        let notes = index.notes_of(id).filter(|note| note.input_end > resumption.input);
-        let writes = notes.filter_map(|note| Some((note.input_end, note.replies?.bytes.to_vec()))).collect();
+        let notes = index.notes_of(id).filter(|note| note.request.input_end > resumption.input);
+        let writes =
+            notes.filter_map(|note| Some((note.request.input_end, note.replies()?.bytes.to_vec()))).collect();
         return Ok((Recovered::from_notes(resumption, std::iter::empty())?, end, writes));
     }
     let recovered = Recovered::from_notes(resumption, index.notes_of(id))?;
@@ -254,14 +259,24 @@ async fn recover(
     Ok((recovered, end, Vec::new()))
 }
 
-/// Waits until this node serves as the master of `epoch`, and until no session of an earlier epoch can log a
+/// Waits until this node serves as the master of `epoch`, and until no interrupted session can log a
 /// note any more. Then waits until the log so far is committed, because until then another election could
 /// choose a log with other notes.
 async fn begin_index(node: &Arc<Node>, epoch: Epoch) -> Result<NoteIndex, Obstacle> {
     let serves = || node.served_epoch() == Some(epoch) && node.service.arrivals.is_open(epoch);
-    platform::wait_until(CHECK_PERIOD_MS, || serves() || node.served_epoch() > Some(epoch)).await;
-    // If this node has succeeded itself, a request of its earlier epoch may still be running.
+    let suspensions = &node.service.suspensions;
+    // A master that has suspended sessions would only suspend them again, until it is able to work.
+    let is_ready =
+        || serves() && (suspensions.scope(epoch).suspensions == 0 || node.working_epoch().is_some());
+    platform::wait_until(CHECK_PERIOD_MS, || is_ready() || node.served_epoch() > Some(epoch)).await;
+    let scope = suspensions.scope(epoch);
+    // If this node has succeeded itself, a request of its earlier epoch may still be running. And a request
+    // of another client may just be serving a blocked pop of a suspended session.
     node.turns.outlast().await;
+    // Within one epoch, pops can still be undone. The index must know which of them are.
+    if scope.suspensions > 0 {
+        platform::wait_until(CHECK_PERIOD_MS, || node.deliveries.has_returned_all()).await;
+    }
     let loading = node.clone();
     let loaded = platform::spawn_blocking(move || scripting::stored::load_evaluated(&loading)).await;
     let log = node.store.log();
@@ -269,13 +284,13 @@ async fn begin_index(node: &Arc<Node>, epoch: Epoch) -> Result<NoteIndex, Obstac
     let end = ReplyPoint { lsn: log.end().lsn, reply_period };
     let is_settled = || log.positions().reached(node.ack_level()) >= end.lsn || !serves();
     platform::wait_until(CHECK_PERIOD_MS, is_settled).await;
-    if loaded.is_ok() && serves() { Ok(NoteIndex::new(epoch, end)) } else { Err(Obstacle::NotMaster) }
+    if loaded.is_ok() && serves() { Ok(NoteIndex::new(scope, end)) } else { Err(Obstacle::NotMaster) }
 }
 
 /// Frees the memory of the notes after a while.
 async fn forget_notes(node: Arc<Node>) {
     platform::sleep_ms(NOTES_KEPT_MS).await;
     if let Some(index) = &mut *node.service.note_index.lock().await {
-        *index = NoteIndex::new(index.epoch, index.end);
+        *index = NoteIndex::new(index.scope, index.end);
     }
 }

@@ -70,9 +70,12 @@ impl LostMaster {
         epoch < self.epoch || epoch == self.epoch && self.end == MasterEnd::SteppedDown
     }
 
-    /// Whether `link` leads to the same master in the same epoch. A master that has restarted is another one.
-    fn is(self, epoch: Epoch, link: Option<&Dialed>) -> bool {
-        epoch == self.epoch && link.is_none_or(|link| link.start.get() == self.start)
+    /// Whether the session may still be running on the master that `link` leads to, because only the earlier
+    /// link has failed. A master that has restarted is another one.
+    fn may_still_host(self, epoch: Epoch, link: Option<&Dialed>) -> bool {
+        self.end == MasterEnd::Vanished
+            && epoch == self.epoch
+            && link.is_none_or(|link| link.start.get() == self.start)
     }
 }
 
@@ -188,8 +191,7 @@ async fn find_master(
             biased;
             reached = reach => match reached {
                 Some((epoch, link)) => {
-                    // Only the link has failed. The old session may still be running on that master.
-                    if lost.is_some_and(|lost| lost.is(epoch, link.as_deref())) {
+                    if lost.is_some_and(|lost| lost.may_still_host(epoch, link.as_deref())) {
                         return None;
                     }
                     info.service.is_forwarded.store(link.is_some(), Ordering::Relaxed);
@@ -273,6 +275,9 @@ async fn forward(
     Travelling { origin, unread }: Travelling,
 ) -> Option<Travelling> {
     let channel = &*open.channel;
+    let is_retry = matches!(&origin, Origin::Interrupted(_, lost) if lost.epoch == epoch && lost.end == MasterEnd::Suspended);
+    let mut retry_timeout =
+        is_retry.then(|| Box::pin(platform::sleep_ms(links.forwarder.node_timeout_ms() + ELECTION_MS_MAX)));
     open_session(links, channel, epoch, origin)?;
     channel.unsent.replace(unread.into());
     let mut requests = Requests {
@@ -287,6 +292,12 @@ async fn forward(
         sent_last: None,
     };
     let killed_or_sent = poll_fn(|context| {
+        // A master that has suspended the session may never serve again.
+        if retry_timeout.take_if(|timeout| timeout.as_mut().poll(context).is_ready()).is_some()
+            && channel.with_resume_point(|point| point.is_interrupted()) == Some(true)
+        {
+            open.abandon();
+        }
         let killed = requests.poll_send(context);
         // Answer the probe only after forwarding the client's input, so that the master first learns whether
         // the client has left.
@@ -314,8 +325,12 @@ async fn forward(
             .ok()?
             .into(),
         // A client that has closed its side may have sent its requests again on a new connection.
-        Last::Interrupted | Last::Lost if !requests.has_hung_up => {
-            let end = if last == Last::Lost { MasterEnd::Vanished } else { MasterEnd::SteppedDown };
+        Last::Interrupted | Last::Suspended | Last::Lost if !requests.has_hung_up => {
+            let end = match last {
+                Last::Interrupted => MasterEnd::SteppedDown,
+                Last::Suspended => MasterEnd::Suspended,
+                _ => MasterEnd::Vanished,
+            };
             let mut point = channel.replace_resume_point(None)?;
             match point.interrupt(end) {
                 Ok(()) => {}

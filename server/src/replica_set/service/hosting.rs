@@ -304,15 +304,24 @@ pub(super) async fn wait_for_last_job(node: &Node, client: &ClientInfo) {
     }
 }
 
-/// Whether a resumable session has ended because this node no longer serves the session's epoch.
-fn is_interrupted(node: &Node, client: &ClientInfo) -> bool {
-    let serves = || {
-        node.served_epoch() == client.service.session_epoch.epoch()
-            && node.store.slots().are_open_to_commands()
-            && !node.store.log().is_poisoned()
-            && node.replica_set().is_some_and(|set| set.has_lease())
-    };
-    client.service.session_id.get().is_some() && (client.service.session_epoch.is_interrupted() || !serves())
+/// How this node tells the forwarder that a session may be resumed.
+#[derive(Clone, Copy)]
+enum Interruption {
+    /// Only a master of a later epoch can resume the session.
+    Final,
+    /// This node does not serve now. It may continue in this epoch, and can then resume the session itself.
+    Suspension(Epoch),
+}
+
+/// Returns `None` unless a resumable session has ended because this node does not serve the session's epoch.
+fn interruption(node: &Node, client: &ClientInfo) -> Option<Interruption> {
+    client.service.session_id.get()?;
+    let session_epoch = &client.service.session_epoch;
+    match (node.working_epoch(), session_epoch.epoch()) {
+        (None, Some(epoch)) => Some(Interruption::Suspension(epoch)),
+        (working, epoch) if working == epoch && !session_epoch.is_interrupted() => None,
+        _ => Some(Interruption::Final),
+    }
 }
 
 fn open(worker: &Rc<Worker>, hosted: &Rc<HostedLink>, number: u64, opening: Opening) {
@@ -364,8 +373,8 @@ fn run(
         let input = FromClient::Forwarded(channel.clone());
         let carried = Carried { start, unread: Vec::new() };
         let left = connection::run_session(worker.clone(), input, outlet, carried, resumable).await;
-        let is_interrupted = left.is_none() && is_interrupted(&worker.node, &client.info);
-        if is_interrupted {
+        let interruption = interruption(&worker.node, &client.info).filter(|_| left.is_none());
+        if interruption.is_some() {
             Deliveries::leave_to_next_master(&client.info);
         }
         worker.node.deliveries.end_connection(&client.info).await;
@@ -373,8 +382,13 @@ fn run(
         drop(client);
         hosted.link.channels.borrow_mut().remove(&number);
         hosted.resumable.borrow_mut().remove(&number);
-        if is_interrupted {
-            return channel.send(Kind::Interrupt, &[]);
+        match interruption {
+            Some(Interruption::Final) => return channel.send(Kind::Interrupt, &[]),
+            Some(Interruption::Suspension(epoch)) => {
+                worker.node.service.suspensions.add(epoch);
+                return channel.send(Kind::Suspend, &[]);
+            }
+            None => {}
         }
         // Return the session only if the other member recalled it. Otherwise input may still be in flight.
         let returned = left.filter(|_| channel.last() == Some(Last::Recall));

@@ -235,6 +235,7 @@ impl<F: Forwarder> Links<F> {
                     Last::Close
                 }
                 Kind::Interrupt => Last::Interrupted,
+                Kind::Suspend => Last::Suspended,
                 Kind::Mark => {
                     let mark =
                         Mark::decode(message.body).ok_or("the master has sent a mark that cannot be read")?;

@@ -141,7 +141,8 @@ impl<'r> Run<'r> {
     ) {
         let deliveries = &self.node.deliveries;
         if is_pop {
-            if let Some(taken) = deliveries.take_pop(data, &self.session.info, self.config, None) {
+            let noted_for = self.output.journal.as_ref().map(|journal| journal.running_request());
+            if let Some(taken) = deliveries.take_pop(data, &self.session.info, self.config, None, noted_for) {
                 self.output.carry(start, taken, data.now_ms(), deliveries, &self.session.info);
             }
         } else if self.request.needs.writes

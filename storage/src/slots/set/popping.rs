@@ -16,7 +16,7 @@ use crate::mutation::{Bin, DeleteReason, ListEnd, Mutation, SmallList};
 use crate::mutations_of;
 use crate::slots::in_flight::{self, Ticket};
 use crate::slots::pops::{ListMoment, Pop, read_entry};
-use crate::slots::session_notes::SessionNote;
+use crate::slots::session_notes::{NotedOutcome, SessionNote};
 use crate::types::ValueRef;
 use crate::types::key_hash::hash_of;
 
@@ -159,9 +159,11 @@ impl LockedSlots<'_> {
     /// elements that were put back. Selects the pop's database.
     pub fn undo(&mut self, pop: &Pop) -> Result<usize, Refusal> {
         let undone = self.put_pop_back(pop);
-        if let (Some(session), false) = (pop.noted_for, undone == Ok(0)) {
+        if let Some(request) = pop.noted_for.filter(|_| undone != Ok(0)) {
+            // After a refusal, only some of the elements may be back. Then no reply would be right.
+            let outcome = if undone.is_ok() { NotedOutcome::Undone } else { NotedOutcome::Short };
             let mut key = Vec::new();
-            SessionNote::of_undone_pop(session).encode(&mut key);
+            SessionNote { request, outcome }.encode(&mut key);
             self.note_session(&key);
         }
         undone
