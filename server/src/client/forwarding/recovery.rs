@@ -13,6 +13,7 @@ use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::slots::in_flight::Ticket;
 use holdfast_storage::slots::session_notes::{NotedOutcome, NotedReplies, SessionId, SessionNote};
 use holdfast_storage::slots::writers::ChangeReader;
+use tokio::task::JoinHandle;
 
 use super::resumption::{NoteDetails, Resumption, Unresumed};
 use super::session_state::MovedSession;
@@ -76,6 +77,9 @@ pub struct NoteIndex {
     start: Lsn,
     /// The failed search that has reached furthest.
     failure: Option<FailedSearch>,
+    /// The search whose result has not been added yet. It continues if its session ends. Otherwise a proxy
+    /// could start any number of searches, by closing each session right after opening it.
+    running: Option<JoinHandle<Result<FoundNotes, FailedSearch>>>,
     notes: Notes,
     bytes: usize,
 }
@@ -99,7 +103,7 @@ pub struct FoundNotes {
 impl NoteIndex {
     /// An index without notes.
     pub fn new(scope: IndexScope, end: ReplyPoint) -> Self {
-        Self { scope, end, start: end.lsn, failure: None, notes: Notes::new(), bytes: 0 }
+        Self { scope, end, start: end.lsn, failure: None, running: None, notes: Notes::new(), bytes: 0 }
     }
 
     /// If the index lacks the notes from `start` on, returns the work that reads them. That work blocks on
@@ -124,11 +128,24 @@ impl NoteIndex {
         Ok(Some(move |log: &Log| read_notes(log, start, end, room)))
     }
 
-    /// Adds the result of [`Self::search`].
+    /// Records that `task` runs the work of [`Self::search`]. The previous search must be finished.
+    pub fn begin_search(&mut self, task: JoinHandle<Result<FoundNotes, FailedSearch>>) {
+        self.running = Some(task);
+    }
+
+    /// Waits for the running search, if there is one, and adds its result. If this future is dropped, the
+    /// next call waits for the same search.
     ///
     /// # Errors
     /// When the search has failed.
-    pub fn add(&mut self, result: Result<FoundNotes, FailedSearch>) -> Result<(), Unresumed> {
+    pub async fn finish_search(&mut self) -> Result<(), Unresumed> {
+        let Some(task) = &mut self.running else { return Ok(()) };
+        let ended = task.await;
+        self.running = None;
+        self.add(ended.map_err(|_| Unresumed::History)?)
+    }
+
+    fn add(&mut self, result: Result<FoundNotes, FailedSearch>) -> Result<(), Unresumed> {
         let FoundNotes { start, notes, bytes } =
             result.map_err(|failure| self.failure.insert(failure).why)?;
         for (session, earlier) in notes {
@@ -309,6 +326,22 @@ mod tests {
         assert_eq!(index.add(Err(FailedSearch { before: Lsn(50), why })), Err(why));
         let reads = |start| index.search(Lsn(start)).map(|work| work.is_some());
         assert_eq!([49, 50, 100].map(reads), [Err(why), Ok(true), Ok(false)]);
+    }
+
+    #[test]
+    fn a_search_is_remembered_although_its_session_has_stopped_waiting() {
+        let scope = Suspensions::default().scope(Epoch(1));
+        let mut index = NoteIndex::new(scope, ReplyPoint { lsn: Lsn(100), reply_period: 0 });
+        let why = Unresumed::LongSearch;
+        crate::node::testing::block_on(async {
+            let (finish, finished) = tokio::sync::oneshot::channel();
+            index.begin_search(crate::platform::spawn(async move { finished.await.unwrap() }));
+            assert_eq!(crate::platform::within_ms(1, index.finish_search()).await, None);
+            assert!(finish.send(Err(FailedSearch { before: Lsn(50), why })).is_ok());
+            assert_eq!(index.finish_search().await, Err(why));
+            assert_eq!(index.finish_search().await, Ok(()));
+        });
+        assert_eq!(index.search(Lsn(49)).err(), Some(why));
     }
 
     #[test]

@@ -219,14 +219,16 @@ async fn recover(
     {
         return Err(Unresumed::History.into());
     }
-    if resumption.given_once > resumption.input
-        && let Some(search) =
-            index.search(search_start(resumption, &node.store.log().epoch_history(), index.end.lsn))?
-    {
-        let store = node.store.clone();
-        let found = platform::spawn_blocking(move || search(store.log())).await;
-        index.add(found.map_err(|_| Obstacle::NotMaster)?)?;
-        platform::spawn(forget_notes(node.clone()));
+    if resumption.given_once > resumption.input {
+        // A session that has ended may have left a search behind. The index remembers if that search fails.
+        _ = index.finish_search().await;
+        let start = search_start(resumption, &node.store.log().epoch_history(), index.end.lsn);
+        if let Some(search) = index.search(start)? {
+            platform::spawn(forget_notes(node.clone()));
+            let store = node.store.clone();
+            index.begin_search(platform::spawn_blocking(move || search(store.log())));
+            index.finish_search().await?;
+        }
     }
     let end = index.end;
     if sabotage::is_on(Switch::NotedReadsRunAgain) {
