@@ -128,6 +128,11 @@ impl NoteIndex {
         Ok(Some(move |log: &Log| read_notes(log, start, end, room)))
     }
 
+    /// Whether a search has begun since this index was created.
+    pub fn has_searched(&self) -> bool {
+        self.running.is_some() || self.failure.is_some() || self.start < self.end.lsn
+    }
+
     /// Records that `task` runs the work of [`Self::search`]. The previous search must be finished.
     pub fn begin_search(&mut self, task: JoinHandle<Result<FoundNotes, FailedSearch>>) {
         self.running = Some(task);
@@ -342,6 +347,18 @@ mod tests {
             assert_eq!(index.finish_search().await, Ok(()));
         });
         assert_eq!(index.search(Lsn(49)).err(), Some(why));
+    }
+
+    #[test]
+    fn an_index_has_searched_after_a_success_and_after_a_failure() {
+        let found = FoundNotes { start: Lsn(99), notes: Notes::new(), bytes: 0 };
+        for result in [Ok(found), Err(FailedSearch { before: Lsn(50), why: Unresumed::History })] {
+            let scope = Suspensions::default().scope(Epoch(1));
+            let mut index = NoteIndex::new(scope, ReplyPoint { lsn: Lsn(100), reply_period: 0 });
+            assert!(!index.has_searched());
+            _ = index.add(result);
+            assert!(index.has_searched());
+        }
     }
 
     #[test]

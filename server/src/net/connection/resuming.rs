@@ -224,7 +224,10 @@ async fn recover(
         _ = index.finish_search().await;
         let start = search_start(resumption, &node.store.log().epoch_history(), index.end.lsn);
         if let Some(search) = index.search(start)? {
-            platform::spawn(forget_notes(node.clone()));
+            // With a timer for each search, many short searches would make the index be emptied all the time.
+            if !index.has_searched() {
+                platform::spawn(forget_notes(node.clone()));
+            }
             let store = node.store.clone();
             index.begin_search(platform::spawn_blocking(move || search(store.log())));
             index.finish_search().await?;
