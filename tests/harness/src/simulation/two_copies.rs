@@ -6,6 +6,10 @@
 //! master was started after the cluster was last fully healthy. For example, a master that has waited for a
 //! minute has no excuse if only its own link is broken.
 //!
+//! A restarted master may show the data that it has loaded, because reads do not wait for replicas that are
+//! outside the in-sync set. Such a reply acknowledges nothing: the reply to a write, including one that is
+//! recovered from a session note, depends on a later record.
+//!
 //! A scenario can also forbid certain nodes to continue alone at all, in shards of any size.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +43,8 @@ pub struct TwoCopies {
     replies: BTreeMap<usize, Lsn>,
     /// The nodes that have had a fault since the cluster was last whole.
     faulty: BTreeSet<usize>,
+    /// The end of the log of each node whose process has ended since the cluster was last whole.
+    loaded: BTreeMap<usize, Lsn>,
     /// The nodes that have no excuse for a write on one copy.
     forbidden: BTreeSet<usize>,
     has_seen_one_copy: bool,
@@ -48,6 +54,7 @@ impl TwoCopies {
     /// Notes that all nodes are in their shards and in sync.
     pub fn note_whole(&mut self, layout: Layout, now: Duration) {
         self.faulty.clear();
+        self.loaded.clear();
         for home in 0..layout.shards() {
             let has_data = |node: &usize| layout.home(*node) == home && !layout.is_witness(*node);
             let members: BTreeSet<usize> = (0..layout.nodes()).filter(has_data).collect();
@@ -88,6 +95,7 @@ impl TwoCopies {
         self.faulty.insert(node);
         for shard in self.shards.values_mut() {
             shard.bound.remove(&node);
+            self.loaded.extend(shard.logged.get(&node).map(|end| (node, *end)));
         }
     }
 
@@ -117,7 +125,8 @@ impl TwoCopies {
                     logged.keys().any(|other| other != node && !self.faulty.contains(other));
                 let needs_two = self.forbidden.contains(node)
                     || logged.len() >= 3 && (has_healthy_replica || bound.contains(node));
-                if !logged.iter().any(|(other, end)| other != node && end >= lsn) {
+                let is_loaded = self.loaded.get(node).is_some_and(|end| lsn <= end);
+                if !is_loaded && !logged.iter().any(|(other, end)| other != node && end >= lsn) {
                     if needs_two {
                         return Err(format!("{}: n{node}, LSN {lsn}, after {waited:?}", Finding::OneCopy));
                     }
