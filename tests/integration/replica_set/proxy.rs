@@ -93,7 +93,8 @@ fn sessions_outlive_a_master_that_loses_its_majority_and_then_continues() {
     let mut observer = set.client(0);
     count_through(&proxy, |await_progress| {
         (1..3).for_each(|member| set.pause(member));
-        // The job is popped, but its reply cannot be sent. So the pop is undone when the session is suspended.
+        // The job is popped, but its reply cannot be sent. So the pop is undone when the session is
+        // suspended.
         send(&mut producer, "LPUSH jobs first");
         proxy.wait_for_metric("ready", 0);
         (1..3).for_each(|member| set.resume(member));

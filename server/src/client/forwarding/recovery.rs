@@ -206,8 +206,8 @@ fn read_notes(log: &Log, start: Lsn, end: Lsn, bytes_max: usize) -> Result<Found
             }
         }
         if found.bytes > bytes_max {
-            // A somewhat later search might fit. But if it were allowed, then so would be thousands that fail.
-            // With this limit, all failed searches together read the log at most twice.
+            // A somewhat later search might fit. But if it were allowed, then so would be thousands that
+            // fail. With this limit, all failed searches together read the log at most twice.
             let before = Lsn(start.0.midpoint(cursor.lsn().min(end).0));
             return Err(FailedSearch { before, why: Unresumed::LongSearch });
         }
