@@ -150,6 +150,9 @@ pub fn main() -> ExitCode {
         }
         Err(help) => help.exit(),
     };
+    if !matches!(verb, Verb::Server { .. }) {
+        allow_cold_data();
+    }
     match run(verb) {
         Ok(code) => code,
         // The reader has closed the pipe, as `| head` does. That is no failure.
@@ -178,6 +181,17 @@ fn without_logins(error: String, args: &[OsString]) -> String {
 pub async fn run_simulated(line: &str) -> anyhow::Result<ExitCode> {
     let verb = Arguments::try_parse_from(line.split(' '))?.verb;
     holdfast_storage::platform::simulation::jobs::run(move || run(verb)).await
+}
+
+/// Lets a tool move large lists to nameless files once it has taken half of the available memory. So a tool
+/// can restore or import whatever a node with `maxdata` holds on a machine of the same size.
+fn allow_cold_data() {
+    use holdfast_storage::types::cold::{self, Cooling};
+    // `/tmp` is often in memory.
+    let directory = std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
+    cold::store().set_directory(Path::new(&directory));
+    cold::store()
+        .set_cooling(Cooling::Above(holdfast_storage::platform::memory::available_memory_bytes() / 2));
 }
 
 fn run(verb: Verb) -> anyhow::Result<ExitCode> {

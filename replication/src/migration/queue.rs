@@ -106,7 +106,7 @@ impl QueueKeeper {
             .map_err(|error| RequestFailure::Refused(format!("NOREPLICAS {error}")))?;
         let (queued, end) = self
             .with_store(move |store| {
-                let bytes = store.slots().with(slot, |slot| slot.memory_bytes() as u64);
+                let bytes = store.slots().with(slot, |slot| slot.data_bytes() as u64);
                 Ok((QueuedMigration { to, bytes }, note_queued(store, slot, to)?))
             })
             .await?;
@@ -284,7 +284,7 @@ impl QueueKeeper {
 
 fn read_queue(store: &Store) -> MigrationQueue {
     let queued = |(slot, to)| {
-        (slot, QueuedMigration { to, bytes: store.slots().with(slot, |slot| slot.memory_bytes() as u64) })
+        (slot, QueuedMigration { to, bytes: store.slots().with(slot, |slot| slot.data_bytes() as u64) })
     };
     MigrationQueue::new(noted_queue(store).into_iter().map(queued).collect())
 }

@@ -5,6 +5,7 @@
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::mutation::{Bin, DeleteReason, ListEnd, Mutation};
 use holdfast_storage::platform::heap;
+use holdfast_storage::platform::memory::available_memory_bytes;
 use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::key_hash::hash_of;
 
@@ -20,6 +21,23 @@ const STEP_BYTES: usize = 8 << 20;
 /// OOM when these bytes would take the node above its memory margin.
 pub fn check_memory(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
     if data.has_memory_for(bytes) && data.may_grow_by(bytes) { Ok(()) } else { Err(CommandError::Oom) }
+}
+
+/// Checks that the command may bring this many bytes from cold files into memory, for example for its reply.
+///
+/// # Errors
+/// OOM when these bytes would take the node above its memory margin, or the machine does not have them.
+#[inline]
+pub fn check_cold_read(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
+    // A buffer that grows is briefly in memory twice.
+    let fits = |bytes| check_memory(data, bytes).is_ok() && bytes as u64 <= available_memory_bytes();
+    if bytes <= STEP_BYTES || fits(2 * bytes) {
+        return Ok(());
+    }
+    let text = format!(
+        "OOM the command would read {bytes} bytes from disk, which do not fit into memory: read the value in smaller parts"
+    );
+    Err(CommandError::text(text))
 }
 
 /// Checks that a string of `length` bytes may grow to `end`.

@@ -150,7 +150,7 @@ impl<'a> SearchContext<'a, '_, '_> {
                 // changes are rolled back, and the request runs again when the index is built.
                 Some(None)
                     if data.has_changes()
-                        && data.committed_memory_bytes() > QUICKLY_BUILT_BYTES
+                        && data.committed_data_bytes() > QUICKLY_BUILT_BYTES
                         && self.indexes.state.read().awaits_builder(&schema.name) =>
                 {
                     return Err(RunAgain::IndexNotReady.into());

@@ -349,6 +349,7 @@ fn set(
         {
             bus_address::check_kept(old, new, &own.record.address.ip)?;
         }
+        node.check_maxdata(old, new)?;
         node.ports.prepare(old, new)
     };
     let changed = node

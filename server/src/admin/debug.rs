@@ -74,11 +74,9 @@ pub fn debug(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             // deleted.
             const BEGINNING_MS: u64 = 0;
             let shown = context.call.data.visit(SlotId::from_key(key), |slot| {
-                let mut bytes = Vec::new();
-                value_format::encode(slot.peek(key, BEGINNING_MS)?, &mut bytes);
+                let length = value_format::encoded_len(slot.peek(key, BEGINNING_MS)?);
                 let encoding = slot.encoding(key, BEGINNING_MS)?;
                 let idle = slot.idle_seconds(key, BEGINNING_MS)?;
-                let length = bytes.len();
                 let lru = super::info::lru_clock(idle);
                 Some(format!(
                     "Value at:0x0 refcount:1 encoding:{encoding} serializedlength:{length} lru:{lru} lru_seconds_idle:{idle}"

@@ -48,6 +48,7 @@ const SECTIONS: &[(&str, bool, Section)] = &[
     ("TLS", false, Section::Plain(tls)),
     ("Clients", true, Section::Surveyed(clients)),
     ("Memory", true, Section::Plain(memory)),
+    ("Cold", true, Section::Plain(super::info_cold::cold)),
     ("Persistence", true, Section::Plain(persistence)),
     ("Log", true, Section::Plain(log)),
     ("Safety", false, Section::Plain(safety)),

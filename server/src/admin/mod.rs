@@ -27,6 +27,8 @@ pub mod info_replication;
 pub mod info_commands;
 /// HF.ARCHIVE.
 pub mod archive;
+/// The section of INFO about cold data.
+mod info_cold;
 /// INFO.
 pub mod info;
 /// TIME.

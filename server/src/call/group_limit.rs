@@ -66,14 +66,14 @@ impl GroupLimit {
         {
             let only_adds =
                 config.maxmemory == 0 && grown_bytes > RECORD_BYTES_MAX / 2 && spec.has(Flag::DenyOom);
-            if only_adds || excess as u64 > DATA_TIMES * data.committed_memory_bytes() {
+            if only_adds || excess as u64 > DATA_TIMES * data.committed_data_bytes() {
                 let text = "ERR the changes of one transaction or script may take at most 512 MB, unless they move or remove existing data";
                 return Err(CommandError::OwnLimit(text.into()));
             }
         }
         let allowed = config.maxmemory / EXCESS_PART + (REQUEST_TIMES * self.request_bytes) as u64;
         if spec.has(Flag::DenyOom) && grown_bytes as u64 > allowed && node.is_over_memory(config) {
-            Err(CommandError::Oom)
+            Err(node.oom_error(config))
         } else {
             Ok(())
         }
@@ -83,7 +83,7 @@ impl GroupLimit {
     #[inline]
     pub fn count(self, data: &mut LockedSlots<'_>, call: &Call<'_>, config: &Config) {
         if call.spec.has(Flag::Write)
-            && (config.maxmemory > 0 || data.uncommitted_record_bytes() > COUNTED_FROM_BYTES)
+            && (config.limits_data() || data.uncommitted_record_bytes() > COUNTED_FROM_BYTES)
         {
             data.count_memory(call.keys().map(SlotId::from_key));
         }

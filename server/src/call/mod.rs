@@ -442,7 +442,7 @@ pub fn check_writable(node: &Node, spec: &CommandSpec, config: &Config) -> Comma
             && spec.has(Flag::DenyOom)
             && config.maxmemory_policy == MaxmemoryPolicy::Noeviction
         {
-            return Err(CommandError::Oom);
+            return Err(node.oom_error(config));
         }
     }
     Ok(())
@@ -502,7 +502,7 @@ pub fn check_script(
         checked => checked?,
     }
     if is_out_of_memory && !flags.allow_oom {
-        return Err(CommandError::Oom);
+        return Err(node.oom_error(config));
     }
     Ok(())
 }

@@ -50,17 +50,23 @@ pub fn restore(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult 
     let replaced = data.keyspace(key).memory_usage(key, 0).unwrap_or(0) as u64;
     let staying = if evicts { 0 } else { used.saturating_sub(replaced) };
     let room = limit(config.maxmemory, used, staying).saturating_sub(node.store.slots().unfinished_bytes());
-    data.take_piece(transfer, number(arguments[3])?, piece, room).map_err(|fault| match fault {
-        PieceFault::Refused(why) => why.into(),
-        PieceFault::NoRoom => CommandError::Oom,
-        PieceFault::Stale => CommandError::Text(
-            "STALE The earlier pieces of this value are no longer available: send the value \
+    // The cold parts of unfinished values are in `all_data_bytes` already.
+    let kept = node.all_data_bytes().saturating_sub(data.keyspace(key).data_size(key, 0).unwrap_or(0) as u64);
+    let data_room = if evicts { u64::MAX } else { limit(config.maxdata, 0, kept) };
+    data.take_piece(transfer, number(arguments[3])?, piece, room.min(data_room)).map_err(
+        |fault| match fault {
+            PieceFault::Refused(why) => why.into(),
+            PieceFault::NoRoom if data_room < room => CommandError::OverMaxdata,
+            PieceFault::NoRoom => CommandError::Oom,
+            PieceFault::Stale => CommandError::Text(
+                "STALE The earlier pieces of this value are no longer available: send the value \
              again from its beginning"
-                .into(),
-        ),
-        PieceFault::Invalid => CommandError::Text("ERR Bad data format".into()),
-        PieceFault::Exists => CommandError::Text("BUSYKEY Target key name already exists.".into()),
-    })?;
+                    .into(),
+            ),
+            PieceFault::Invalid => CommandError::Text("ERR Bad data format".into()),
+            PieceFault::Exists => CommandError::Text("BUSYKEY Target key name already exists.".into()),
+        },
+    )?;
     reply.ok();
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use holdfast_storage::slots::in_flight::Ticket;
 use holdfast_storage::slots::{ListMoment, LockedSlots, Pop};
-use holdfast_storage::types::ValueRef;
+use holdfast_storage::types::{Element, ValueRef};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// A job counts as received once this many of its deliveries have ended with a reset.
@@ -67,7 +67,7 @@ impl Resets {
             return;
         }
         for (index, (_, element)) in pop.entries().enumerate() {
-            let mark = mark_of(ticket, element);
+            let mark = mark_of(ticket, &element);
             // If the job may have left the list in some other way than by a pop, this element can be a new
             // job with the same bytes.
             if let Some((_, (count, moment))) =
@@ -108,9 +108,13 @@ impl Resets {
         let key = &*ticket.key;
         let moment = data.list_moment(&ticket.key);
         let Some(ValueRef::List(list)) = data.keyspace(key).peek(key, 0) else { return };
-        let note = |(id, element): (ElementId, _)| {
+        let note = |(id, element): (ElementId, Element<'_>)| {
             if let Some((count, _)) = self.in_flight.remove(&id) {
-                insert_bounded(&mut self.returned, (mark_of(ticket, element), id.1), (count, moment.clone()));
+                insert_bounded(
+                    &mut self.returned,
+                    (mark_of(ticket, &element), id.1),
+                    (count, moment.clone()),
+                );
             }
         };
         if ticket.is_from_right {

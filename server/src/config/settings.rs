@@ -68,6 +68,17 @@ impl Config {
         self.acl_pubsub_default == "allchannels"
     }
 
+    /// Whether `maxmemory` or `maxdata` is set.
+    #[inline]
+    pub fn limits_data(&self) -> bool {
+        self.maxmemory | self.maxdata > 0
+    }
+
+    /// The most data that the node may hold in memory and on disk together, in bytes. 0 means no limit.
+    pub fn data_bytes_max(&self) -> u64 {
+        if self.maxdata > 0 { self.maxdata } else { self.maxmemory }
+    }
+
     /// Whether clients are sent to the port for TLS.
     pub fn announces_tls(&self) -> bool {
         self.tls_port != 0 && (self.tls_cluster || self.port == 0)

@@ -332,7 +332,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
     if node.is_over_memory(&node.config.snapshot())
         && batch.calls.iter().any(|(_, call, _)| call.spec.has(Flag::DenyOom))
     {
-        return Err(CommandError::Oom);
+        return Err(node.oom_error(&node.config.snapshot()));
     }
     // Returns `false` if the batch was already applied, and its answer was lost.
     let is_due = |state: &State| {

@@ -8,10 +8,11 @@ use super::report::{Node, Problem};
 /// The settings that are compared between nodes. A failover to a replica with another value of one of them
 /// can lose data, refuse requests, or admit unauthorized clients. `write-ack`, the databases and the archive
 /// have checks of their own.
-pub const COMPARED: [&str; 22] = [
+pub const COMPARED: [&str; 23] = [
     "at-least-once-keys",
     "at-least-once-confirm-time",
     "maxmemory",
+    "maxdata",
     "maxmemory-policy",
     "appendfsync",
     "min-replicas-to-write",

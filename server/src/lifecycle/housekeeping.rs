@@ -45,7 +45,7 @@ const SCRUB_PAUSE_MS: u64 = 10_000;
 const SCRUB_PASS_BYTES: u64 = 10 << 30;
 
 /// Deletes expired keys slot by slot, for a limited share of the time. Runs on a thread of its own,
-/// which also defragments memory, builds indexes, and polls for changes that other nodes have made to the ACL
+/// which also defragments memory, tends cold data, builds indexes, and polls for changes that other nodes have made to the ACL
 /// users.
 pub async fn expire_keys(node: Arc<Node>) {
     let mut scratch = Scratch::default();
@@ -54,10 +54,14 @@ pub async fn expire_keys(node: Arc<Node>) {
     let turn = node.turns.register();
     let mut followed = FollowedUsers::default();
     let mut defrag = Defrag::default();
+    let mut cold_work = super::cooling::ColdWork::default();
     loop {
         platform::sleep_ms(std::mem::replace(&mut rest_ms, EXPIRY_PERIOD_MS)).await;
         followed.follow(&node).await;
         defrag.take_turn(&node, EXPIRY_BUDGET_US);
+        if cold_work.take_turn(&node, EXPIRY_BUDGET_US) {
+            rest_ms = EXPIRY_BEHIND_REST_MS;
+        }
         if turn.during(|| keep_to_maxmemory(&node)) {
             rest_ms = EXPIRY_BEHIND_REST_MS;
         }

@@ -5,6 +5,8 @@
 pub(crate) mod worker_loop;
 /// Decides when keys are moved to newly allocated memory.
 mod defrag;
+/// Switches the cold store on and off, and runs its passes.
+mod cooling;
 /// Background work: expiry, checkpoints, the scrub, limits.
 pub(crate) mod housekeeping;
 /// Keeps the node reachable while a script or a record takes long.

@@ -151,6 +151,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     if files::exists(&Path::new(&snapshot.dir).join(NewDirectory::UNFINISHED)).unwrap_or(false) {
         return Err(format!("holdfast restore has not finished {}: run the restore again", snapshot.dir));
     }
+    super::cooling::prepare(&snapshot)?;
     // Serve `metrics-port` before loading the data, so that a slow start is not mistaken for a dead process.
     let endpoints = watch(&snapshot)?;
     let tls = Tls::of(&snapshot)?;

@@ -2,6 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_storage::types::cold;
+
 use super::Node;
 use crate::client::client_memory;
 use crate::config::{Config, MaxmemoryPolicy};
@@ -9,10 +12,34 @@ use crate::platform;
 
 impl Node {
     /// Whether data (as of now), the slots that hold them, and clients' buffers (as last measured) take more
-    /// than `maxmemory`.
+    /// than `maxmemory`, or together with the cold data take more than `maxdata`.
+    #[inline]
     pub fn is_over_memory(&self, config: &Config) -> bool {
+        config.limits_data() && (self.is_over_maxmemory(config) || self.is_over_data_limit(config))
+    }
+
+    fn is_over_maxmemory(&self, config: &Config) -> bool {
         let limit = config.maxmemory;
         limit > 0 && self.all_memory_bytes() > limit && self.stays_over(limit)
+    }
+
+    /// Without `maxdata`, cold data can only be left from an earlier configuration. They then count towards
+    /// `maxmemory`.
+    fn is_over_data_limit(&self, config: &Config) -> bool {
+        (config.maxdata > 0 || cold::store().data_bytes() > 0)
+            && self.all_data_bytes() > config.data_bytes_max()
+    }
+
+    /// The error for a write that is refused because of [`Self::is_over_memory`].
+    #[cold]
+    pub fn oom_error(&self, config: &Config) -> CommandError {
+        let is_over_maxdata = config.maxdata > 0 && self.is_over_data_limit(config);
+        if is_over_maxdata { CommandError::OverMaxdata } else { CommandError::Oom }
+    }
+
+    /// What counts towards `maxdata`, in bytes. It is the memory that the node would use if nothing were cold.
+    pub fn all_data_bytes(&self) -> u64 {
+        self.all_memory_bytes() + cold::store().data_bytes()
     }
 
     /// Whether the node is above `maxmemory` and eviction cannot change that. A cache is often a little above
@@ -43,7 +70,7 @@ impl Node {
     /// By how many bytes the data have grown since the previous call, as if no key had been evicted. The
     /// first call returns 0.
     pub fn take_data_growth_bytes(&self) -> u64 {
-        let bytes = self.store.slots().memory_bytes();
+        let bytes = self.store.slots().data_bytes();
         self.memory.seen_data_bytes.lock().replace(bytes).map_or(0, |seen| bytes.saturating_sub(seen))
     }
 
@@ -95,10 +122,19 @@ impl Node {
         let Some(cluster) = &self.cluster else { return };
         let config = self.config.snapshot();
         // With an eviction policy no limit is reported, because arriving keys evict others.
-        let is_limited = config.maxmemory > 0 && config.maxmemory_policy == MaxmemoryPolicy::Noeviction;
+        let refuses = config.maxmemory_policy == MaxmemoryPolicy::Noeviction;
         let left =
-            if is_limited { config.maxmemory.saturating_sub(self.used_memory_bytes()) } else { u64::MAX };
-        cluster.note_memory_left(left);
+            |limit: u64, used| if limit > 0 && refuses { limit.saturating_sub(used) } else { u64::MAX };
+        let used = self.used_memory_bytes();
+        let data_left = left(config.data_bytes_max(), used + cold::store().data_bytes());
+        // It is not known how much of a slot can be cold. So with `maxdata`, memory counts only once it is
+        // getting short.
+        let may_be_cold = config.maxdata > 0 && used < config.maxmemory / 4 * 3;
+        cluster.note_memory_left(if may_be_cold {
+            data_left
+        } else {
+            data_left.min(left(config.maxmemory, used))
+        });
     }
 }
 

@@ -11,6 +11,8 @@ mod superseded;
 mod settings_state;
 /// The node's memory, and what is left of `maxmemory`.
 mod memory;
+/// Checks a value of `maxdata`.
+pub mod maxdata;
 /// The best candidates for eviction.
 pub(crate) mod eviction_pool;
 /// Records the cost of commands.

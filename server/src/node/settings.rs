@@ -24,7 +24,7 @@ impl Node {
                     self.report_memory_left();
                     self.update_room_for_indexes();
                 }
-                "maxmemory-policy" => self.report_memory_left(),
+                "maxmemory-policy" | "maxdata" => self.report_memory_left(),
                 // Clear the counts of connection resets, because pops from a list that no pattern covered
                 // were not tracked.
                 "at-least-once-keys" => self.deliveries.pending.lock().resets = Default::default(),

@@ -82,7 +82,7 @@ pub(super) fn delete_expired(node: &Node, config: &Config, new_bytes: usize, scr
         return Room::Full;
     }
     let events = Recorder::new(config);
-    let bytes_before = slots.memory_bytes();
+    let bytes_before = slots.data_bytes();
     let mut batches = 0;
     let mut room = Room::Full;
     let evicts = config.maxmemory_policy != MaxmemoryPolicy::Noeviction;
@@ -106,7 +106,7 @@ pub(super) fn delete_expired(node: &Node, config: &Config, new_bytes: usize, scr
         }
     }
     let has_paid =
-        batches >= EXPIRED_BATCHES.end && evicts && slots.memory_bytes() + (new_bytes as u64) < bytes_before;
+        batches >= EXPIRED_BATCHES.end && evicts && slots.data_bytes() + (new_bytes as u64) < bytes_before;
     if has_paid || !node.is_over_memory(config) { Room::Enough } else { room }
 }
 
@@ -173,7 +173,7 @@ fn evict_one(
     let is_evicted = worth_now.is_some_and(|worth_now| worth_now <= worth)
         && data.may_change()
         && data.migration_phase(slot) == MigrationPhase::None;
-    let bytes = if is_evicted { keyspace.memory_usage(&key, now_ms) } else { None };
+    let bytes = if is_evicted { keyspace.data_size(&key, now_ms) } else { None };
     if bytes.is_some() {
         // A refusal is ignored: no client waits for this deletion, and the caller checks the memory again.
         let _ = data.mutate(&Mutation::Delete { key: key[..].into(), reason: DeleteReason::Evicted });

@@ -68,7 +68,7 @@ impl Needs {
         let RunScratch { slots, rng, ids, config, routes, .. } = scratch;
         let (handler, config) = (call.handler, config.load());
         let routed = check_route(node, session, call, ids, routes.as_ref())?;
-        if config.maxmemory > 0 {
+        if config.limits_data() {
             make_room(node, std::slice::from_ref(call), config, slots, rng)?;
         }
         check_write(node, call, routed, config)?;
@@ -327,7 +327,7 @@ fn make_room(
     let Some(bytes) = adding.map(Call::bytes).reduce(|sum, bytes| sum + bytes) else { return Ok(()) };
     match eviction::make_room(node, config, bytes, slots, rng) {
         Room::Later => Err(Stop::TryAgain),
-        Room::Full if calls.iter().any(|call| needs_memory(&call)) => Err(CommandError::Oom.into()),
+        Room::Full if calls.iter().any(|call| needs_memory(&call)) => Err(node.oom_error(config).into()),
         Room::Full | Room::Enough => Ok(()),
     }
 }

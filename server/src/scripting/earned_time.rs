@@ -135,7 +135,7 @@ impl EarnedTime {
                 }
                 // The sizes of the keys before this command are unknown. No element takes less than two
                 // bytes, so the slots' memory bounds the units.
-                let earned = (units_of_reply(reply) + units_of_walk(took_us)).min(slots.memory_bytes() / 2);
+                let earned = (units_of_reply(reply) + units_of_walk(took_us)).min(slots.data_bytes() / 2);
                 let ledger = self.ledger.insert(Box::new(Ledger { earned, ..Ledger::default() }));
                 ledger.seen.insert(hash_of_call(call, data, reply));
                 ledger
@@ -203,7 +203,7 @@ fn units_of_key(data: &LockedSlots<'_>, key: &[u8]) -> u64 {
         Some(ValueRef::SortedSet(set)) => set.len(),
         Some(ValueRef::Stream(stream)) => stream.len(),
     };
-    (1 + elements + keys.memory_usage(key, data.now_ms()).unwrap_or(0) / UNIT_BYTES) as u64
+    (1 + elements + keys.data_size(key, data.now_ms()).unwrap_or(0) / UNIT_BYTES) as u64
 }
 
 /// Estimates the units in a reply. An element takes two lines of RESP.

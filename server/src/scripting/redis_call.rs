@@ -295,11 +295,11 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             match check_writable_with_slots(self.node, self.data, spec, self.config) {
                 // There was memory when the script began, or the script has the flag `allow-oom`. Such a
                 // script runs to its end.
-                Err(CommandError::Oom) if self.may.use_memory => {}
+                Err(CommandError::Oom | CommandError::OverMaxdata) if self.may.use_memory => {}
                 result => result?,
             }
             if spec.has(Flag::DenyOom) && !self.may.use_memory {
-                return Err(CommandError::Oom);
+                return Err(self.node.oom_error(self.config));
             }
             self.running.begin_to_write();
         }

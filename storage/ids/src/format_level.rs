@@ -38,6 +38,8 @@ impl FormatLevel {
     pub const RESUMED_SESSIONS: Self = Self(2);
     /// Version 1.1: the members of a replica set accept proxies.
     pub const PROXIES: Self = Self(2);
+    /// Version 1.1: the directive `maxdata`. An older member would ignore it, and run out of memory.
+    pub const MAXDATA: Self = Self(2);
     const NEWEST: Self = Self::DOCUMENTS;
     /// The level of the later version that tests simulate.
     pub const PLAYED: Self = Self(Self::NEWEST.0 + 1);

@@ -17,7 +17,7 @@ use crate::slots::{Slot, Slots};
 use crate::types::limits::MAXMEMORY;
 use crate::types::value_format;
 
-/// A slot that takes at most this many bytes of memory is copied in one step.
+/// A slot that has at most this many bytes of data is copied in one step.
 pub(crate) const COPY_WHOLE_BYTES: usize = 128 << 10;
 /// A larger slot is copied in steps of this many bytes; its lock is released between the steps.
 pub(crate) const COPY_STEP_BYTES: usize = 64 << 10;
@@ -62,7 +62,7 @@ impl SlotSnapshots<'_> {
         snapshot: &mut SlotSnapshotBuilder,
         store: &mut dyn FnMut(&mut SlotSnapshotBuilder) -> Result<(), E>,
     ) -> Result<(), E> {
-        let is_large = |slot: &Slot| slot.memory_bytes() > COPY_WHOLE_BYTES;
+        let is_large = |slot: &Slot| slot.data_bytes() > COPY_WHOLE_BYTES;
         let is_whole = self.slots.with(id, |slot| {
             if is_large(slot) {
                 return false;

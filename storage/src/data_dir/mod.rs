@@ -11,11 +11,14 @@
 //! standby-role only in a pair of clusters: see standby/saved_role.rs
 //! acknowledged how far it has acknowledged writes as a master: see replication/src/stream/acknowledged.rs
 //! passwords    only on a lone node with passwords: see replication/net/src/wire/password_file.rs
+//! has-maxdata  only while the node keeps cold data: see `cold_marker.rs`
 //! FORKED       only after a fork of the cluster's history, until an operator deletes it: see `note_fork`
 //! ```
 //!
 //! At every start, the node first increases its incarnation, which is the number of that start.
 
+/// The file that says that a node's data may not fit into its memory.
+pub mod cold_marker;
 /// FORMAT: the header, which names node and shard.
 mod header;
 /// Quarantines the data of a whole directory.

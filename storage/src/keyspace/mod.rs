@@ -4,10 +4,14 @@
 mod random;
 /// Moves a keyspace to newly allocated memory.
 mod relocate;
+/// Moves the values of a keyspace between memory and cold files.
+mod cold_pass;
 
+pub(crate) use cold_pass::KeysPass;
 pub use random::Among;
 
 use crate::mutation::Expiry;
+use crate::types::cold::ColdShare;
 use crate::types::deferred_free::{DEFER_BYTES_MIN, free_later, free_slot_later};
 use crate::types::entry::{Entry, HeaderValue};
 use crate::types::expiries::move_expiry;
@@ -21,9 +25,9 @@ use crate::types::{StringRef, Value, ValueRef, digest, last_use};
 #[derive(Default)]
 pub struct Keyspace {
     pub(crate) keys: Table<Entry>,
-    /// The expiry indexes, or `None` while nothing expires. They are boxed to keep this struct small, because
-    /// a node has a keyspace for each occupied slot of each database.
-    expiries: Option<Box<Expiries>>,
+    /// `None` while nothing expires and nothing is cold. This is boxed to keep this struct small, because a
+    /// node has a keyspace for each occupied slot of each database.
+    extras: Option<Box<Extras>>,
     /// Bytes of memory of the entries.
     pub(crate) memory: usize,
 }
@@ -31,15 +35,17 @@ pub struct Keyspace {
 /// An ordered index of pairs `(expiry time, hash of the key)`, earliest time first.
 type ExpiryIndex = RankTree<(u64, u64)>;
 
-/// The indexes of what expires in a keyspace.
+/// What only some keyspaces need.
 #[derive(Default)]
-struct Expiries {
+struct Extras {
     /// Every key that expires.
-    keys: ExpiryIndex,
+    expiring_keys: ExpiryIndex,
     /// Every hash with fields that expire, sorted by the expiry time of its next field to expire. A stream's
     /// idempotency records (XADD with IDMP) are indexed here like hash fields. `None` until a field gets an
     /// expiry.
-    fields: Option<Box<ExpiryIndex>>,
+    expiring_fields: Option<Box<ExpiryIndex>>,
+    /// The bytes of the values that are in cold files.
+    cold: ColdShare,
 }
 
 /// A batch of expired hash fields, or of a stream's expired idempotency records.
@@ -106,17 +112,17 @@ fn is_live(entry: &Entry, now_ms: u64) -> bool {
 
 impl Keyspace {
     fn key_expiries(&self) -> Option<&ExpiryIndex> {
-        self.expiries.as_ref().map(|expiries| &expiries.keys)
+        self.extras.as_ref().map(|extras| &extras.expiring_keys)
     }
 
     fn field_expiries(&self) -> Option<&ExpiryIndex> {
-        self.expiries.as_ref()?.fields.as_deref()
+        self.extras.as_ref()?.expiring_fields.as_deref()
     }
 
     /// Returns `false` only if no key has an expiry time. This check reads no memory outside the keyspace
     /// struct.
     pub fn may_have_volatile_keys(&self) -> bool {
-        self.expiries.is_some()
+        self.extras.is_some()
     }
 
     fn entry(&self, key: &[u8]) -> Option<&Entry> {
@@ -147,7 +153,7 @@ impl Keyspace {
     /// The key's expiry time in milliseconds since 1970, even when it has passed. `None` when the key is
     /// missing or does not expire.
     pub fn expiry_ms(&self, key: &[u8]) -> Option<u64> {
-        if self.expiries.is_none() { None } else { self.entry(key)?.expires_at_ms() }
+        if self.extras.is_none() { None } else { self.entry(key)?.expires_at_ms() }
     }
 
     /// Whether the key exists but its expiry time has passed.
@@ -217,6 +223,11 @@ impl Keyspace {
         self.live_entry(key, now_ms).map(Entry::encoding)
     }
 
+    /// As [`Self::memory_usage`], as if nothing were cold.
+    pub fn data_size(&self, key: &[u8], now_ms: u64) -> Option<usize> {
+        self.live_entry(key, now_ms).map(|entry| size_of::<Entry>() + entry.data_bytes())
+    }
+
     /// Bytes of memory of the key and its value; `None` when it is missing or has expired.
     pub fn memory_usage(&self, key: &[u8], now_ms: u64) -> Option<usize> {
         self.live_entry(key, now_ms).map(|entry| size_of::<Entry>() + entry.memory_bytes())
@@ -252,6 +263,26 @@ impl Keyspace {
         self.memory + self.keys.memory_bytes() + self.expiries_bytes() + of_fields
     }
 
+    /// Bytes of the values that are in cold files. They are not in [`Self::memory_bytes`].
+    pub fn cold_bytes(&self) -> usize {
+        self.extras.as_ref().map_or(0, |extras| extras.cold.bytes())
+    }
+
+    /// Records that the cold bytes of a value have changed.
+    #[inline]
+    fn count_cold(&mut self, before: usize, after: usize) {
+        if before != after {
+            self.recount_cold(before, after);
+        }
+    }
+
+    #[cold]
+    fn recount_cold(&mut self, before: usize, after: usize) {
+        let cold = &mut self.extras.get_or_insert_default().cold;
+        cold.set(cold.bytes() + after - before);
+        self.free_empty_extras();
+    }
+
     /// The part of [`Self::memory_bytes`] that the table of keys takes.
     pub(crate) fn table_bytes(&self) -> usize {
         self.keys.memory_bytes()
@@ -259,7 +290,7 @@ impl Keyspace {
 
     /// The part of [`Self::memory_bytes`] that the index of keys that expire takes.
     pub(crate) fn expiries_bytes(&self) -> usize {
-        self.key_expiries().map_or(0, |expiries| size_of::<Expiries>() + expiries.memory_bytes())
+        self.key_expiries().map_or(0, |expiries| size_of::<Extras>() + expiries.memory_bytes())
     }
 
     /// The expiry time at position `rank` in ascending order; 0 is the earliest.
@@ -275,7 +306,7 @@ impl Keyspace {
     /// The earliest expiry time of all keys and of all hashes' fields, in milliseconds since 1970.
     #[inline]
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
-        let of_fields = self.expiries.as_ref()?.fields.as_ref().and_then(|expiries| expiries.first());
+        let of_fields = self.extras.as_ref()?.expiring_fields.as_ref().and_then(|expiries| expiries.first());
         match (self.next_expiry_ms(), of_fields) {
             (of_keys, None) => of_keys,
             (of_keys, Some((at_ms, _))) => Some(at_ms.min(of_keys.unwrap_or(at_ms))),
@@ -350,9 +381,14 @@ impl Keyspace {
         let Some(entry) = self.keys.find_mut(hash, |entry| entry.key() == key) else { return false };
         let counts =
             |entry: &Entry| (entry.memory_bytes(), entry.expires_at_ms(), entry.next_field_expiry_ms());
-        let before = counts(entry);
+        let (before, cold_before) = (counts(entry), entry.cold_bytes());
         change(entry);
         let after = counts(entry);
+        // No caller makes a value cold.
+        if cold_before > 0 {
+            let cold_after = entry.cold_bytes();
+            self.count_cold(cold_before, cold_after);
+        }
         self.memory = self.memory + after.0 - before.0;
         self.index_expiry(hash, before.1, after.1);
         self.index_field_expiry(hash, before.2, after.2);
@@ -362,32 +398,34 @@ impl Keyspace {
     fn index_field_expiry(&mut self, hash: u64, before: Option<u64>, after: Option<u64>) {
         if before != after {
             move_expiry(
-                self.expiries.get_or_insert_default().fields.get_or_insert_default(),
+                self.extras.get_or_insert_default().expiring_fields.get_or_insert_default(),
                 hash,
                 before,
                 after,
             );
-            self.free_empty_expiries();
+            self.free_empty_extras();
         }
     }
 
     fn index_expiry(&mut self, hash: u64, before: Option<u64>, after: Option<u64>) {
         if before != after {
-            move_expiry(&mut self.expiries.get_or_insert_default().keys, hash, before, after);
-            self.free_empty_expiries();
+            move_expiry(&mut self.extras.get_or_insert_default().expiring_keys, hash, before, after);
+            self.free_empty_extras();
         }
     }
 
-    fn free_empty_expiries(&mut self) {
+    fn free_empty_extras(&mut self) {
         if self.key_expiries().is_none_or(RankTree::is_empty)
             && self.field_expiries().is_none_or(RankTree::is_empty)
+            && self.cold_bytes() == 0
         {
-            self.expiries = None;
+            self.extras = None;
         }
     }
 
     fn insert_entry(&mut self, hash: u64, entry: Entry) {
         self.memory += entry.memory_bytes();
+        self.count_cold(0, entry.cold_bytes());
         self.index_expiry(hash, None, entry.expires_at_ms());
         self.index_field_expiry(hash, None, entry.next_field_expiry_ms());
         self.keys.insert(&KeyInElement, hash, entry);
@@ -460,12 +498,14 @@ impl Keyspace {
             }
             return Ok(Some(result));
         };
-        let before = entry.memory_bytes();
+        let (before, cold_before) = (entry.memory_bytes(), entry.cold_bytes());
         let expiry_before = entry.next_field_expiry_ms();
         let (result, is_empty) = change(entry.header_value_mut())?;
         note_change(entry);
         let expiry_after = entry.next_field_expiry_ms();
         self.memory = self.memory + entry.memory_bytes() - before;
+        let cold_after = entry.cold_bytes();
+        self.count_cold(cold_before, cold_after);
         self.index_field_expiry(hash, expiry_before, expiry_after);
         if is_empty {
             self.remove(key);
@@ -553,6 +593,7 @@ impl Keyspace {
         let hash = hash_of(key);
         let entry = self.keys.remove(&KeyInElement, hash, |entry| entry.key() == key)?;
         self.memory -= entry.memory_bytes();
+        self.count_cold(entry.cold_bytes(), 0);
         self.index_expiry(hash, entry.expires_at_ms(), None);
         self.index_field_expiry(hash, entry.next_field_expiry_ms(), None);
         Some(entry)
@@ -568,6 +609,7 @@ impl Keyspace {
 
     /// Removes all keys.
     pub(crate) fn clear(&mut self) {
+        self.count_cold(self.cold_bytes(), 0);
         let before = std::mem::take(self);
         let bytes = before.memory_bytes();
         free_slot_later(before, bytes);

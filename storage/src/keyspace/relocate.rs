@@ -1,6 +1,6 @@
 //! Moves a keyspace to newly allocated memory, in short steps (defragmentation).
 
-use super::{Expiries, Keyspace};
+use super::{Extras, Keyspace};
 use crate::types::entry::Entry;
 use crate::types::key_hash::hash_of;
 use crate::types::relocation::{Progress, Relocation, Walked};
@@ -27,7 +27,7 @@ impl Keyspace {
             &[
                 |it, keyspace| relocate_entries(&mut keyspace.keys, it),
                 |it, keyspace| keyspace.keys.relocate(it, |_, _| {}),
-                |it, keyspace| keyspace.expiries.as_mut().map_or(Ok(()), |own| relocate_expiries(own, it)),
+                |it, keyspace| keyspace.extras.as_mut().map_or(Ok(()), |own| relocate_extras(own, it)),
             ],
         )
     }
@@ -50,15 +50,15 @@ fn relocate_entries(keys: &mut Table<Entry>, relocation: &mut Relocation) -> Pro
     })
 }
 
-fn relocate_expiries(expiries: &mut Box<Expiries>, relocation: &mut Relocation) -> Progress {
+fn relocate_extras(extras: &mut Box<Extras>, relocation: &mut Relocation) -> Progress {
     relocation.in_turn(
-        &mut **expiries,
+        &mut **extras,
         &[
-            |it, expiries| expiries.keys.relocate(it),
-            |it, expiries| expiries.fields.as_mut().map_or(Ok(()), |fields| fields.relocate_boxed(it)),
+            |it, extras| extras.expiring_keys.relocate(it),
+            |it, extras| extras.expiring_fields.as_mut().map_or(Ok(()), |fields| fields.relocate_boxed(it)),
         ],
     )?;
-    relocation.boxed(expiries);
+    relocation.boxed(extras);
     Ok(())
 }
 
@@ -141,6 +141,8 @@ mod tests {
     /// its blocks, and the sizes of those that were not moved.
     fn move_all(make: impl Fn() -> Keyspace) -> (usize, Vec<usize>) {
         let mut relocation = Relocation::default();
+        // A list would otherwise allocate this thread's cold store during the recording.
+        crate::types::cold::store();
         let (keys, moves) = record(&make, |keys| relocation.step(|it| keys.relocate(it)).is_ok());
         assert!(moves.step_bytes_max < 512 << 10, "one step has moved {} bytes", moves.step_bytes_max);
         assert_eq!(keys.digest(), make().digest());

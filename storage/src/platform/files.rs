@@ -111,6 +111,20 @@ impl File {
         }
     }
 
+    /// Asks the kernel to read these bytes into its page cache in the background. This is advice only.
+    pub fn expect_reads(&self, offset: u64, length: u64) {
+        match &self.backend {
+            Backend::Real(file) => {
+                let length = std::num::NonZeroU64::new(length);
+                if let Err(error) = rustix::fs::fadvise(file, offset, length, rustix::fs::Advice::WillNeed) {
+                    tracing::debug!(%error, "the kernel did not read parts of a file in advance");
+                }
+            }
+            #[cfg(feature = "simulation")]
+            Backend::Simulated(_) => {}
+        }
+    }
+
     /// Makes the kernel begin to write these bytes to the disk. This does not make them durable, but leaves
     /// less work for a later [`Self::sync_data`]. Where the kernel lacks this call, nothing happens and the
     /// later sync does all the work.

@@ -19,12 +19,12 @@ use std::io::{self, BufWriter, Read, Write};
 use super::bytes::{Reader, Writer};
 use super::checksum::{crc64_after, seal};
 use super::kinds::{
-    ARRAY, JSON_MODULE, MODULE_END, MODULE_STRING, MODULE_VALUE, VERSION, VERSION_7_0, VERSION_MAX,
-    VERSION_OF_VALKEY, first_version,
+    ARRAY, JSON_MODULE, LIST, LIST_LISTPACKS, LIST_ZIPLISTS, MODULE_END, MODULE_STRING, MODULE_VALUE,
+    VERSION, VERSION_7_0, VERSION_MAX, VERSION_OF_VALKEY, first_version,
 };
 use super::read;
 use super::write::{Dialect, Head};
-use crate::types::{Value, ValueRef};
+use crate::types::{List, Value, ValueRef};
 
 const SLOT_SIZES: u8 = 244;
 const LIBRARY: u8 = 245;
@@ -44,6 +44,8 @@ pub const TOKENS_FACT: &[u8] = b"holdfast-tokens";
 pub const HEAD_BYTES: usize = 9;
 /// Minimum number of bytes to request in one read.
 const READ_BYTES: usize = 256 << 10;
+/// A list that takes more bytes than this in the file is read node by node.
+const LONG_LIST_BYTES: usize = 4 << 20;
 /// Bytes that are written at once.
 const WRITE_BYTES: usize = 512 << 10;
 
@@ -92,7 +94,7 @@ pub struct Key {
     pub expires_at_ms: Option<u64>,
     /// Its value.
     pub value: Value,
-    /// The value as RESTORE takes it; empty for a string.
+    /// The value as RESTORE takes it; empty for a string, and for a list of several MB.
     pub payload: Vec<u8>,
 }
 
@@ -190,19 +192,69 @@ impl<R: Read> FileReader<R> {
             let bytes = &self.buffer[self.used..];
             let mut reader = Reader::from_file(bytes);
             if let Some(part) = self.part(bytes, &mut reader) {
-                let length = bytes.len() - reader.left();
-                self.crc = crc64_after(self.crc, &bytes[..length]);
-                self.used += length;
-                self.position += length as u64;
+                self.consume(bytes.len() - reader.left());
                 return Ok(part);
             }
             if !reader.is_short() {
                 let key = Reader::new(&bytes[1..]).string().filter(|_| bytes[0] < 128);
-                let key = key.map_or(String::new(), |key| format!(" (key \"{}\")", key.escape_ascii()));
-                return Err(FileFault::Part { at: self.position, kind: bytes[0], key });
+                return Err(damaged(self.position, bytes[0], key.as_deref()));
+            }
+            if let [kind @ (LIST | LIST_ZIPLISTS | LIST_LISTPACKS), ..] = *bytes
+                && bytes.len() >= LONG_LIST_BYTES
+            {
+                return self.long_list(kind).map(|key| Part::Item(Item::Key(key)));
             }
             self.read_more()?;
         }
+    }
+
+    /// Reads a list node by node, because its bytes may not fit into memory.
+    fn long_list(&mut self, kind: u8) -> Result<Key, FileFault> {
+        let at = self.position;
+        let head = |reader: &mut Reader<'_>| {
+            reader.byte()?;
+            Some((reader.string()?.into_owned(), reader.number()?))
+        };
+        let (name, nodes) = self.parse(head)?.ok_or_else(|| damaged(at, kind, None))?;
+        let mut list = List::default();
+        for _ in 0..nodes {
+            let read = self.parse(|reader| read::list_node(kind, reader, &mut list))?;
+            read.ok_or_else(|| damaged(at, kind, Some(&name)))?;
+        }
+        if list.is_empty() {
+            return Err(damaged(at, kind, Some(&name)));
+        }
+        Ok(Key {
+            database: self.database,
+            name,
+            expires_at_ms: None,
+            value: Value::List(list),
+            payload: Vec::new(),
+        })
+    }
+
+    /// Calls `read` with more and more of the input until that is enough. `None` if the input is invalid.
+    fn parse<T>(
+        &mut self,
+        mut read: impl FnMut(&mut Reader<'_>) -> Option<T>,
+    ) -> Result<Option<T>, FileFault> {
+        loop {
+            let bytes = &self.buffer[self.used..];
+            let mut reader = Reader::from_file(bytes);
+            match read(&mut reader) {
+                None if reader.is_short() => self.read_more()?,
+                parsed => {
+                    self.consume(bytes.len() - reader.left());
+                    return Ok(parsed);
+                }
+            }
+        }
+    }
+
+    fn consume(&mut self, length: usize) {
+        self.crc = crc64_after(self.crc, &self.buffer[self.used..][..length]);
+        self.used += length;
+        self.position += length as u64;
     }
 
     fn read_more(&mut self) -> Result<(), FileFault> {
@@ -261,6 +313,11 @@ impl<R: Read> FileReader<R> {
         };
         Some(Part::Item(item))
     }
+}
+
+fn damaged(at: u64, kind: u8, key: Option<&[u8]>) -> FileFault {
+    let key = key.map_or(String::new(), |key| format!(" (key \"{}\")", key.escape_ascii()));
+    FileFault::Part { at, kind, key }
 }
 
 /// Whether the key and the module id that come next belong to a JSON document or to an extension type. If the
@@ -457,6 +514,25 @@ mod tests {
         let (file, mut checksum) = ([head, parts].concat(), Checksum::default());
         checksum.add(&file);
         [&file[..], &checksum.bytes()].concat()
+    }
+
+    #[test]
+    fn a_long_list_is_read_without_holding_its_bytes() {
+        let (mut list, mut rng) = (List::default(), fastrand::Rng::with_seed(1));
+        let mut element = [0; 9000];
+        for _ in 0..2500 {
+            rng.fill(&mut element);
+            list.push(crate::mutation::ListEnd::Right, &element);
+        }
+        let mut parts = PartWriter::new(Vec::new(), Dialect::Redis);
+        parts.key(0, b"jobs", ValueRef::List(&list), Some(9)).unwrap();
+        let file = file_of(parts);
+        let mut reader = FileReader::new(&file[..]).unwrap();
+        let Ok(Some(Item::Key(key))) = reader.next_item() else { panic!("the list is missing") };
+        assert_eq!(digest::of_value(key.value.as_ref()), digest::of_value(ValueRef::List(&list)));
+        assert!(key.expires_at_ms == Some(9) && reader.buffer.capacity() < LONG_LIST_BYTES);
+        assert!(reader.next_item().unwrap().is_none());
+        assert!(matches!(items(&file[..file.len() - 100_000]), Err(FileFault::Short(_))));
     }
 
     #[test]

@@ -97,28 +97,35 @@ fn extension(registration: &Registration, reader: &mut Reader<'_>) -> Option<Ext
 }
 
 fn list(kind: u8, reader: &mut Reader<'_>) -> Option<List> {
+    let mut list = List::default();
+    let nodes = if kind == LIST_ZIPLIST { 1 } else { reader.number()? };
+    for _ in 0..nodes {
+        list_node(kind, reader, &mut list)?;
+        reader.check_room(list.memory_bytes() + list.cold_bytes())?;
+    }
+    Some(list)
+}
+
+/// Appends the next node of a list of this type to `list`. If the bytes end within the node, nothing is
+/// appended.
+pub fn list_node(kind: u8, reader: &mut Reader<'_>, list: &mut List) -> Option<()> {
     /// The two forms of a node in [`LIST_LISTPACKS`]: one long element alone, or several elements in a
     /// listpack.
     const ALONE: u64 = 1;
     const TOGETHER: u64 = 2;
-    let mut list = List::default();
-    let nodes = if kind == LIST_ZIPLIST { 1 } else { reader.number()? };
-    for _ in 0..nodes {
-        let form = match kind {
-            LIST => ALONE,
-            LIST_LISTPACKS => reader.number()?,
-            _ => TOGETHER,
-        };
-        let string = reader.string()?;
-        match (form, kind) {
-            (ALONE, _) => list.push(ListEnd::Right, &string),
-            (TOGETHER, LIST_LISTPACKS) => push_all(&mut list, CompactReader::listpack(&string)?)?,
-            (TOGETHER, _) => push_all(&mut list, CompactReader::ziplist(&string)?)?,
-            _ => return None,
-        }
-        reader.check_room(list.memory_bytes())?;
+    let form = match kind {
+        LIST => ALONE,
+        LIST_LISTPACKS => reader.number()?,
+        _ => TOGETHER,
+    };
+    let string = reader.string()?;
+    match (form, kind) {
+        (ALONE, _) => list.push(ListEnd::Right, &string),
+        (TOGETHER, LIST_LISTPACKS) => push_all(list, CompactReader::listpack(&string)?)?,
+        (TOGETHER, _) => push_all(list, CompactReader::ziplist(&string)?)?,
+        _ => return None,
     }
-    Some(list)
+    Some(())
 }
 
 fn push_all(list: &mut List, mut elements: CompactReader<'_>) -> Option<()> {

@@ -49,7 +49,7 @@ fn to_text(value: &Value) -> String {
         ValueRef::String(string) => vec![text(string.bytes(&mut itoa::Buffer::new()))],
         ValueRef::Json(json) => vec![json.root().to_string()],
         ValueRef::Extension(value) => value.items().map(|item| text(&item)).collect(),
-        ValueRef::List(list) => list.iter().map(text).collect(),
+        ValueRef::List(list) => list.iter().map(|element| text(&element)).collect(),
         ValueRef::Set(set) => {
             let mut members: Vec<String> = set.iter().map(|member| text(&member)).collect();
             members.sort();

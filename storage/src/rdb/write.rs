@@ -91,7 +91,7 @@ impl Head {
     pub fn write_items(&self, part: ValueRef<'_>, writer: &mut Writer<'_>) {
         match part {
             ValueRef::String(string) => writer.raw(string.bytes(&mut itoa::Buffer::new())),
-            ValueRef::List(list) => list.iter().for_each(|element| writer.string(element)),
+            ValueRef::List(list) => list.iter().for_each(|element| writer.string(&element)),
             ValueRef::Set(set) => set.iter().for_each(|member| writer.string(&member)),
             ValueRef::SortedSet(set) => {
                 for (member, score) in set.iter_from(0) {

@@ -311,6 +311,11 @@ impl Slots {
         self.memory_bytes.load(Ordering::Relaxed).max(0) as u64
     }
 
+    /// The size of all keys and values in bytes, including what is in cold files.
+    pub fn data_bytes(&self) -> u64 {
+        self.memory_bytes() + crate::types::cold::store().data_bytes()
+    }
+
     /// Bytes of memory used by values that `HF.RESTORE` has received only in part. They are not included in
     /// [`Self::memory_bytes`].
     pub fn unfinished_bytes(&self) -> u64 {

@@ -51,6 +51,8 @@ mod all_slots;
 pub mod prefetch_batch;
 /// Moves keys to newly allocated memory.
 mod defrag;
+/// Moves data between memory and cold files.
+mod cold_pass;
 /// Stats for INFO that have no running total.
 mod survey;
 /// FORMAT: how a record identifies the client or migration that wrote it.
@@ -69,6 +71,7 @@ use holdfast_ids::{Lsn, SlotId};
 use crate::log::AppendError;
 use crate::types::ValueRef;
 pub use all_slots::Slots;
+pub use cold_pass::ColdPass;
 pub use counts::{DatabaseCounts, SlotCounts};
 pub use defrag::DefragPass;
 pub use indexer::{Indexer, SlotChanges};

@@ -11,8 +11,8 @@ use holdfast_ids::{DatabaseId, Epoch};
 use super::session_notes::NotedRequest;
 use crate::mutation::ListEnd;
 use crate::platform::locks::Mutex;
-use crate::types::List;
 use crate::types::key_hash::hash_of;
+use crate::types::{Element, List};
 
 /// Number of a sorted set's newest additions that are remembered. An older addition prevents a pop from being
 /// undone only while the added member is still in the set.
@@ -67,27 +67,27 @@ impl Pop {
 
     /// The elements in the order of the pop, each with a u64: the bits of a member's score, or the list's
     /// expiry time.
-    pub fn entries(&self) -> impl Iterator<Item = (u64, &[u8])> {
+    pub fn entries(&self) -> impl Iterator<Item = (u64, Element<'_>)> {
         let mut rest = &self.bytes[..];
         let written = std::iter::from_fn(move || {
             let (length, after) = rest.split_first_chunk()?;
             let entry;
             (entry, rest) = after.split_at(u32::from_le_bytes(*length) as usize);
-            read_entry(entry)
+            read_entry(entry).map(|(head, element)| (head, element.into()))
         });
         written.chain(self.taken_entries(self.end == Some(ListEnd::Left)))
     }
 
     /// The elements of a list, the last popped one first.
-    pub(super) fn elements_to_return(&self) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn elements_to_return(&self) -> impl Iterator<Item = Element<'_>> {
         let written: Vec<_> = self.entries().take_while(|_| self.taken.is_none()).collect();
         let taken = self.taken_entries(self.end == Some(ListEnd::Right));
         written.into_iter().rev().chain(taken).map(|(_, element)| element)
     }
 
-    fn taken_entries(&self, from_head: bool) -> impl Iterator<Item = (u64, &[u8])> {
+    fn taken_entries(&self, from_head: bool) -> impl Iterator<Item = (u64, Element<'_>)> {
         self.taken.as_deref().into_iter().flat_map(move |(expiry_ms, list)| {
-            let elements: Box<dyn Iterator<Item = &[u8]>> =
+            let elements: Box<dyn Iterator<Item = Element<'_>>> =
                 if from_head { Box::new(list.iter()) } else { Box::new(list.iter_rev()) };
             elements.map(|element| (*expiry_ms, element))
         })

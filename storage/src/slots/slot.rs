@@ -180,7 +180,7 @@ impl Slot {
         other_database(&mut self.others, id)
     }
 
-    /// The keys of all databases, for defragmentation. The caller must not change their contents.
+    /// The keys of all databases, for moving them in memory or to cold files. Their contents must stay.
     pub(super) fn keyspaces_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
         self.databases_mut().map(|database| &mut database.keys)
     }

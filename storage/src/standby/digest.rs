@@ -59,7 +59,7 @@ pub fn of_slot(slot: &Slot) -> u64 {
 impl BegunDigest {
     /// Begins the digest of a slot as it is now.
     pub fn of(id: SlotId, slot: &mut Slot) -> Self {
-        let is_large = slot.memory_bytes() > COPY_WHOLE_BYTES;
+        let is_large = slot.data_bytes() > COPY_WHOLE_BYTES;
         Self(if is_large { State::Copying(id, slot.begin_copy()) } else { State::Known(of_slot(slot)) })
     }
 

@@ -131,7 +131,7 @@ pub fn keep_unsent(
         file.sync_all()?;
         let size = |id| {
             let is_due = |slot: &Slot| slot.holds_keys() && (slot.newest_lsn() > from || changed.has_parts);
-            store.slots().with(id, |slot| is_due(slot).then(|| (id, slot.memory_bytes() as u64)))
+            store.slots().with(id, |slot| is_due(slot).then(|| (id, slot.data_bytes() as u64)))
         };
         let (slots, sizes): (Vec<SlotId>, Vec<u64>) = SlotId::all().filter_map(size).unzip();
         if !changed.has_writes && (from == first_lsn || slots.is_empty()) {

@@ -370,7 +370,9 @@ fn unstage(
         let Some(ValueRef::List(pieces)) = data.notes(SlotId::default()).peek(key, 0) else {
             return Err(UnknownFormat.into());
         };
-        let piece = pieces.get(0).and_then(|piece| lz4_flex::block::decompress_size_prepended(piece).ok());
+        let piece = pieces
+            .at_end(ListEnd::Left)
+            .and_then(|piece| lz4_flex::block::decompress_size_prepended(piece).ok());
         steps.append(&mut piece.ok_or(UnknownFormat)?);
         note(data, &Mutation::ListPop { key: key.into(), end: ListEnd::Left, count: 1 })?;
         // A piece may end inside a step.

@@ -161,7 +161,7 @@ impl Store {
             return (from, 0);
         }
         let wanted =
-            2 * (self.slots.memory_bytes() + self.log_bytes_per_checkpoint() + 2 * self.log.segment_size());
+            2 * (self.slots.data_bytes() + self.log_bytes_per_checkpoint() + 2 * self.log.segment_size());
         let held = self.log.positions().written_lsn().since(self.log.first_lsn());
         // A disk that cannot report its free space has another problem, which the next write will report.
         let free = files::free_bytes(self.log.directory()).unwrap_or(u64::MAX);
@@ -178,7 +178,7 @@ impl Store {
         let mut users = LogUsers {
             checkpoint_lsn,
             copies: both.iter().filter_map(|needed| needed.for_full_copy).collect(),
-            copy_bytes: retain_bytes.saturating_add(COPY_LOG_PER_DATA * self.slots.memory_bytes()),
+            copy_bytes: retain_bytes.saturating_add(COPY_LOG_PER_DATA * self.slots.data_bytes()),
             lagging_replicas: both.iter().filter_map(|needed| needed.for_lagging_replicas).collect(),
             end_lsn: self.log.positions().written_lsn(),
             retain_bytes,
@@ -230,13 +230,13 @@ impl Store {
     /// When the operating system does not say how much is free.
     pub fn disk_space(&self) -> io::Result<(u64, u64)> {
         let free_bytes = files::free_bytes(self.log.directory())?;
-        Ok((free_bytes, self.slots.memory_bytes() + self.bytes_kept_for_log()))
+        Ok((free_bytes, self.slots.data_bytes() + self.bytes_kept_for_log()))
     }
 
     /// Bytes that a checkpoint leaves free for the log's next segment: the size of all slot snapshots, or of
     /// the segment, whichever is less.
     pub(super) fn bytes_kept_for_log(&self) -> u64 {
-        self.log.segment_size().min(self.slots.memory_bytes() + (1 << 20))
+        self.log.segment_size().min(self.slots.data_bytes() + (1 << 20))
     }
 
     fn changes(&self) -> u64 {

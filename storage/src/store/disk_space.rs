@@ -71,7 +71,7 @@ impl Store {
     fn disk_use(&self) -> DiskUse {
         let progress = self.checkpointer.progress();
         let (slots, done) = progress.slots();
-        let all = self.slots.memory_bytes();
+        let all = self.slots.data_bytes();
         let snapshots = if progress.is_running() && slots > 0 {
             (u128::from(all) * u128::from(slots.saturating_sub(done)) / u128::from(slots)) as u64
         } else {

@@ -1,6 +1,6 @@
 //! Erases the bytes of deleted values from the node's own disk. Without this, on a node with few writes, the
-//! bytes can remain indefinitely in the log, in segments that wait to be overwritten, and in outdated slot
-//! snapshots.
+//! bytes can remain indefinitely in the log, in segments that wait to be overwritten, in outdated slot
+//! snapshots, and in cold files.
 
 use std::io;
 use std::path::Path;
@@ -11,6 +11,7 @@ use super::state::Store;
 use crate::checkpoint::{rewrite, slot_snapshot_files};
 use crate::log::{ReadError, view_checked_record};
 use crate::platform::{clock, files};
+use crate::types::cold;
 
 impl Store {
     /// Ensures that no value stays on the disk for longer than `keep_ms` after its deletion. This must be
@@ -29,6 +30,7 @@ impl Store {
         if !self.is_complete() {
             return Ok(());
         }
+        cold::store().retire_older(now_ms.saturating_sub(age_ms));
         let old_end = self.end_of_segments_before(now_ms.saturating_sub(age_ms))?;
         // Log that is this old is deleted even if a replica still needs it. Such a replica gets a full copy.
         let overdue_end = self.end_of_segments_before(now_ms.saturating_sub(age_ms.saturating_mul(2)))?;

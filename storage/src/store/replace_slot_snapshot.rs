@@ -57,7 +57,7 @@ impl Store {
         // below this LSN.
         let covered = self.manifest().covered_lsn();
         let end = end.min(positions.committed_lsn()).min(positions.written_lsn());
-        let bytes = self.slots.with(id, |slot| slot.memory_bytes()) as u64;
+        let bytes = self.slots.with(id, |slot| slot.data_bytes()) as u64;
         if !self.is_complete() {
             return refuse("this node's own data are incomplete");
         } else if bytes > PAST_SLOT_BYTES_MAX.min(available_memory_bytes() / 4) {

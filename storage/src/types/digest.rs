@@ -52,7 +52,9 @@ pub fn of_value(value: ValueRef<'_>) -> u64 {
             });
             (1, hash.len(), each.fold(0, u64::wrapping_add))
         }
-        ValueRef::List(list) => (2, list.len(), list.iter().fold(Mix(2), Mix::bytes).finish()),
+        ValueRef::List(list) => {
+            (2, list.len(), list.iter().fold(Mix(2), |mix, element| mix.bytes(&element)).finish())
+        }
         ValueRef::Set(set) => {
             let each = set.iter().map(|member| Mix(3).bytes(&member).finish());
             (3, set.len(), each.fold(0, u64::wrapping_add))

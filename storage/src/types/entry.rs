@@ -487,6 +487,20 @@ impl Entry {
             Kind::Large(block) => block.memory_bytes() + block.header().memory_bytes(),
         }
     }
+
+    /// Bytes of the value that are in cold files.
+    #[inline]
+    pub(crate) fn cold_bytes(&self) -> usize {
+        match self.0.view() {
+            Kind::Large(block) if let HeaderValue::List(list) = block.header() => list.cold_bytes(),
+            Kind::Small(_) | Kind::Large(_) => 0,
+        }
+    }
+
+    /// The memory that the entry would take if nothing were cold, in bytes.
+    pub(crate) fn data_bytes(&self) -> usize {
+        self.memory_bytes() + self.cold_bytes()
+    }
 }
 
 /// Longest string: 1 GiB, twice what Redis allows by default.

@@ -6,6 +6,8 @@
 pub mod limits;
 /// Frees the memory of huge collections on threads of their own.
 pub mod deferred_free;
+/// The parts of values that are in scratch files instead of in memory.
+pub mod cold;
 /// When a key was last used, and how often.
 pub mod last_use;
 /// Prefetch hints for the processor.
@@ -58,7 +60,7 @@ pub mod value_format;
 pub use extension_types::Extension;
 pub use hash::{Hash, LiveHash};
 pub use holdfast_json::Json;
-pub use list::List;
+pub use list::{Element, List};
 pub use set::Set;
 pub use sorted_set::{LexBound, ScoreBound, SortedSet};
 pub use stream::Stream;

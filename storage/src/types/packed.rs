@@ -137,6 +137,13 @@ pub struct Items<'a> {
     left: usize,
 }
 
+impl<'a> Items<'a> {
+    /// The `count` strings in the bytes of a packed run.
+    pub(crate) fn of(bytes: &'a [u8], count: usize) -> Self {
+        Self { rest: bytes, left: count }
+    }
+}
+
 impl<'a> Iterator for Items<'a> {
     type Item = &'a [u8];
 

@@ -170,6 +170,12 @@ impl Type {
 }
 
 impl ValueRef<'_> {
+    /// Bytes of the value that are in cold files. A command that builds a reply from the whole value needs
+    /// that much more memory than the value takes.
+    pub fn cold_bytes(self) -> usize {
+        if let Self::List(list) = self { list.cold_bytes() } else { 0 }
+    }
+
     /// The name of the type, as the command TYPE returns it.
     pub fn type_name(self) -> &'static str {
         Type::name(match self {

@@ -213,19 +213,21 @@ impl Plan {
             // own, and clients must still be able to write.
             let gain = gain + gain / 8 + BYTES_PER_SLOT * SLOTS as u64;
             let address = master.address();
-            let info = NodeClient::at(&address, login)?.fields(&["INFO", "memory"])?;
+            let info = NodeClient::at(&address, login)?.fields(&["INFO", "memory", "cold"])?;
             let number = |name| info.get(name).and_then(|value| value.parse::<u64>().ok()).unwrap_or(0);
-            let [limit, used] = ["maxmemory", "used_memory"].map(number);
+            let [directive, field] =
+                if number("maxdata") > 0 { ["maxdata", "used_data"] } else { ["maxmemory", "used_memory"] };
+            let [limit, used] = [directive, field].map(number);
             if limit == 0 || used + gain <= limit {
                 continue;
             }
             let text = format!(
-                "{address} would need about {}, but its maxmemory is {}",
+                "{address} would need about {}, but its {directive} is {}",
                 human_bytes(used + gain),
                 human_bytes(limit)
             );
             let evicts = info.get("maxmemory_policy").is_some_and(|policy| policy.starts_with("allkeys"));
-            ensure!(evicts || copies.force, "{text}. Raise maxmemory, or add a shard first");
+            ensure!(evicts || copies.force, "{text}. Raise {directive}, or add a shard first");
             writeln!(out, "warning: {text}{}", if evicts { ", so it will evict keys" } else { "" })?;
         }
         Ok(())

@@ -204,8 +204,9 @@ impl Replay {
         self.batches.database = *database;
         let master = self.master_of(name)?;
         let at_ms = expires_at_ms.map(|at_ms| at_ms.to_string());
+        let lacks_payload = payload.is_empty() && matches!(value.as_ref(), ValueRef::List(_));
         match (value.as_ref(), &at_ms) {
-            (value, _) if is_large(value, payload.len(), self.batches.target.limits) => {
+            (value, _) if lacks_payload || is_large(value, payload.len(), self.batches.target.limits) => {
                 let transfer = self.batches.send_pieces(master, name, value)?;
                 self.batches.add_end(master, transfer, expires_at_ms.unwrap_or(0));
             }

@@ -28,7 +28,7 @@ use holdfast_storage::repair::salvage::{RecordsAfterGap, Salvage};
 use holdfast_storage::slots::writers::ChangeReader;
 use holdfast_storage::slots::{Slot, in_flight};
 use holdfast_storage::standby::source::KEYS_FILE;
-use holdfast_storage::types::{ValueRef, extension_types, value_format};
+use holdfast_storage::types::{Element, ValueRef, extension_types, value_format};
 
 use super::into_cluster::print_locks;
 use super::queues::Queues;
@@ -222,14 +222,18 @@ impl Quarantine {
         value: ValueRef<'_>,
         expiry_ms: Option<u64>,
     ) -> Result<()> {
-        let mut bytes = Vec::new();
-        value_format::encode(value, &mut bytes);
+        const PART_BYTES: usize = 1 << 20;
         self.known.remove(&(database, key.to_vec()));
-        Ok(self
-            .slots
-            .entry(SlotId::from_key(key))
-            .or_default()
-            .load_entry(database, key, &bytes, expiry_ms, false)?)
+        let slot = self.slots.entry(SlotId::from_key(key)).or_default();
+        let (mut loaded, mut is_more) = (Ok(()), false);
+        let mut load = |part: &[u8]| {
+            if loaded.is_ok() {
+                loaded =
+                    slot.load_entry(database, key, part, expiry_ms, std::mem::replace(&mut is_more, true));
+            }
+        };
+        value_format::encode_in_parts(value, PART_BYTES, &mut load);
+        Ok(loaded?)
     }
 
     fn load_slot(&mut self, id: SlotId, slot: &Slot) -> Result<()> {
@@ -412,12 +416,13 @@ impl Quarantine {
             .extend(is_damaged.then(|| "some queue jobs may be in the damaged part of its log".to_owned()));
         for (database, key) in replaced {
             let Some(slot) = self.slots.get(&SlotId::from_key(&key)) else { continue };
-            let mut jobs = in_flight::elements(slot, database, &key);
+            let mut jobs: Vec<Element<'_>> =
+                Vec::from_iter(in_flight::elements(slot, database, &key).into_iter().map(Into::into));
             if let Some(ValueRef::List(list)) = slot.keyspace(database).peek(&key, 0) {
                 jobs.extend(list.iter());
             }
             if !jobs.is_empty() {
-                let unsent = jobs.into_iter().map(|job| (ListEnd::Right, job.to_vec())).collect();
+                let unsent = jobs.into_iter().map(|job| (ListEnd::Right, job.into_owned())).collect();
                 found.0.entry((database, key)).or_default().unsent = unsent;
             }
         }
@@ -432,7 +437,7 @@ impl Quarantine {
             // Drop popped jobs only if the whole list is known. Otherwise it is not known which jobs the pops
             // have taken, and running a job twice is better than losing it.
             if is_whole {
-                let in_flight = in_flight::elements(slot, database, &key);
+                let in_flight = in_flight::elements(slot, database, &key).into_iter().map(Into::into);
                 queue.keep_only(list.into_iter().flat_map(|list| list.iter()).chain(in_flight));
             }
             if list.is_some() {

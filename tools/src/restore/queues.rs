@@ -29,9 +29,9 @@ pub(super) struct Queue {
 
 impl Queue {
     /// Drops the jobs that are not among `elements`, the current contents of the list.
-    pub fn keep_only<'e>(&mut self, elements: impl Iterator<Item = &'e [u8]>) {
+    pub fn keep_only<'e>(&mut self, elements: impl Iterator<Item = std::borrow::Cow<'e, [u8]>>) {
         let mut left = HashMap::new();
-        elements.for_each(|element| *left.entry(element.to_vec()).or_default() += 1);
+        elements.for_each(|element| *left.entry(element.into_owned()).or_default() += 1);
         self.unsent.retain(|(_, job)| take(&mut left, job));
         self.older = left;
     }

@@ -235,7 +235,7 @@ impl MigrationSource {
             let mut bytes = 0;
             let fits = |slot: &&SlotId| {
                 let is_first = bytes == 0;
-                bytes += store.slots().with(**slot, |slot| slot.memory_bytes()).max(1);
+                bytes += store.slots().with(**slot, |slot| slot.data_bytes()).max(1);
                 is_first || bytes <= PART_BYTES
             };
             let (part, rest) = slots.split_at(slots.iter().take_while(fits).count().max(1));
@@ -288,7 +288,7 @@ impl MigrationSource {
             fastest_ms: None,
         };
         let store = &context.member.store;
-        let bytes_of = |slot: &SlotId| store.slots().with(*slot, |slot| slot.memory_bytes() as u64);
+        let bytes_of = |slot: &SlotId| store.slots().with(*slot, |slot| slot.data_bytes() as u64);
         let bytes = slots.iter().map(bytes_of).sum();
         outgoing
             .send(&Message::Offer { name: name.to_vec(), to: shard, slots: ranges.to_vec(), bytes })

@@ -55,7 +55,7 @@ pub fn memory_usage(context: &mut DataContext<'_, '_>) -> CommandResult {
         }
     }
     crate::context::whole(data.peek(key))?;
-    match data.keyspace(key).memory_usage(key, data.now_ms()) {
+    match data.keyspace(key).data_size(key, data.now_ms()) {
         Some(bytes) => reply.count(bytes),
         None => reply.null(),
     }

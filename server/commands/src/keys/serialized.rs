@@ -6,11 +6,13 @@ use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
 use holdfast_storage::rdb::{self, Dialect, Payload};
 
 use crate::context::{CommandResult, DataContext, whole};
+use crate::results::check_cold_read;
 
 /// DUMP key
 pub fn dump(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let value = whole(data.get(arguments[1]))?;
+    check_cold_read(data, value.map_or(0, |value| value.cold_bytes()))?;
     match value.and_then(|value| Payload::of(value, data.now_ms(), Dialect::Redis)) {
         Some(payload) => reply.bulk_in_place(payload.length, |out| payload.write(out)),
         None => reply.null(),

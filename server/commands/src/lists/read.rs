@@ -9,6 +9,7 @@ use holdfast_storage::types::List;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::indexes::{index_from_head, range_from_head};
+use crate::results::check_cold_read;
 
 /// LLEN key
 pub fn llen(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -27,7 +28,7 @@ pub fn lindex(context: &mut DataContext<'_, '_>) -> CommandResult {
     };
     let index = index_from_head(integer(arguments[2])?, list.len());
     match index.and_then(|index| list.get(index)) {
-        Some(element) => reply.bulk(element),
+        Some(element) => reply.bulk(&element),
         None => reply.null(),
     }
     Ok(())
@@ -43,10 +44,11 @@ pub fn lrange(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Ok(());
     };
     let range = range_from_head(start, stop, list.len());
+    check_cold_read(data, list.cold_bytes_in(range.clone()))?;
     reply.array(range.len());
     // `for_each` iterates node by node. A `for` loop would check at each element which part of the list comes
     // next.
-    list.range(range.start, range.len()).for_each(|element| reply.bulk(element));
+    list.range(range.start, range.len()).for_each(|element| reply.bulk(&element));
     Ok(())
 }
 

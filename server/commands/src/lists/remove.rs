@@ -11,6 +11,7 @@ use super::end::end_of;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::indexes::range_from_head;
 use crate::pop_arguments::MultiPop;
+use crate::results::check_cold_read;
 
 /// `LPOP key [count]`
 pub fn lpop(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -48,11 +49,7 @@ pub fn pop_one(
 ) -> Result<(), Refusal> {
     let list = data.keyspace(key).peek(key, data.now_ms());
     let Some(ValueRef::List(list)) = list else { unreachable!("the caller checked that the list exists") };
-    let element = match end {
-        ListEnd::Left => list.get(0),
-        ListEnd::Right => list.get(list.len() - 1),
-    };
-    reply.bulk(element.expect("a list is never empty"));
+    reply.bulk(list.at_end(end).expect("a list is never empty"));
     data.pop_elements(key, end, 1)
 }
 
@@ -63,13 +60,15 @@ pub fn pop_into_array(
     key: &[u8],
     end: ListEnd,
     count: u64,
-) -> Result<(), Refusal> {
+) -> CommandResult {
     let list = data.list(key).ok().flatten().expect("the caller checked that the list exists");
     let count = count.min(list.len() as u64);
+    let first = if end == ListEnd::Left { 0 } else { list.len() - count as usize };
+    check_cold_read(data, list.cold_bytes_in(first..first + count as usize))?;
     reply.array(count as usize);
     match end {
-        ListEnd::Left => list.iter().take(count as usize).for_each(|element| reply.bulk(element)),
-        ListEnd::Right => list.iter_rev().take(count as usize).for_each(|element| reply.bulk(element)),
+        ListEnd::Left => list.iter().take(count as usize).for_each(|element| reply.bulk(&element)),
+        ListEnd::Right => list.iter_rev().take(count as usize).for_each(|element| reply.bulk(&element)),
     }
     if count > 0 {
         data.pop_elements(key, end, count)?;

@@ -40,11 +40,7 @@ pub fn transfer(
     let destination = arguments[2];
     let Some(list) = data.list(source)? else { return Ok(false) };
     data.list(destination)?;
-    let element = match from {
-        ListEnd::Left => list.get(0),
-        ListEnd::Right => list.get(list.len() - 1),
-    };
-    let element = element.expect("a list is never empty").to_vec();
+    let element = list.at_end(from).expect("a list is never empty").to_vec();
     reply.bulk(&element);
     let changes = [
         Mutation::ListPop { key: source.into(), end: from, count: 1 },

@@ -10,7 +10,7 @@ use super::order::{Elements, sorted};
 use super::pattern::{Pattern, hold_slots, slots_of};
 use super::query::SortQuery;
 use crate::context::{CommandResult, DataContext, whole};
-use crate::results::{Collection, Gathered};
+use crate::results::{Collection, Gathered, check_cold_read};
 
 /// Maximum number of values that one command may return or store. Many elements times many GET options would
 /// take too long.
@@ -70,30 +70,45 @@ fn run(context: &mut DataContext<'_, '_>, may_store: bool) -> CommandResult {
 /// The elements that remain after LIMIT, in the requested order.
 fn wanted(data: &mut LockedSlots<'_>, key: &[u8], query: &mut SortQuery<'_>) -> CommandResult<Gathered> {
     let Some(value) = whole(data.get(key))? else { return Ok(Gathered::new(Collection::List)) };
-    let mut integers = Vec::new();
+    let mut owned = Vec::new();
+    if let ValueRef::List(list) = value
+        && list.cold_bytes() > 0
+    {
+        let mut range = if query.is_sorted() { 0..list.len() } else { query.range(list.len()) };
+        let is_reversed = query.descending && !query.is_sorted();
+        if is_reversed {
+            range = list.len().saturating_sub(range.end)..list.len().saturating_sub(range.start);
+        }
+        check_cold_read(data, list.cold_bytes_in(range.clone()) + range.len() * size_of::<Vec<u8>>())?;
+        owned.extend(list.range(range.start, range.len()).map(Cow::into_owned));
+        if is_reversed {
+            owned.reverse();
+        }
+    }
     if let ValueRef::Set(set) = value {
         if !query.is_sorted() {
             // A set has no order, so sort it alphabetically. Redis does so only for STORE and in scripts.
             query.by = None;
             query.alpha = true;
         }
-        integers.extend(set.iter().take_while(|member| matches!(member, Cow::Owned(_))).map(Cow::into_owned));
+        owned.extend(set.iter().take_while(|member| matches!(member, Cow::Owned(_))).map(Cow::into_owned));
     }
-    let (_, elements) = elements_of(value, &integers, query)?;
+    let (_, elements) = elements_of(value, &owned, query)?;
     if !query.is_sorted() {
         return Gathered::of(data, Collection::List, elements);
     }
     let slots = slots_of(query.by.as_slice(), elements);
     hold_slots(data, slots);
     let value = data.keyspace(key).peek(key, data.now_ms()).expect("the key's slot is held");
-    sorted(data, elements_of(value, &integers, query)?, query)
+    sorted(data, elements_of(value, &owned, query)?, query)
 }
 
 /// Returns all elements if they must be sorted, and otherwise only those that remain after LIMIT, in the
-/// requested order. `integers` holds the text of the members of a set that stores its members as integers.
+/// requested order. `owned` holds the elements that cannot be borrowed from the value: the members of a set that
+/// stores its members as integers, or all wanted elements of a list with cold parts.
 fn elements_of<'d>(
     value: ValueRef<'d>,
-    integers: &'d [Vec<u8>],
+    owned: &'d [Vec<u8>],
     query: &SortQuery<'_>,
 ) -> CommandResult<Elements<'d>> {
     let is_reversed = query.descending && !query.is_sorted();
@@ -101,16 +116,16 @@ fn elements_of<'d>(
         let range = if query.is_sorted() { 0..length } else { query.range(length) };
         (range.start, range.len())
     };
+    let borrowed = |element| if let Cow::Borrowed(text) = element { Some(text) } else { None };
+    let owned = owned.iter().map(Vec::as_slice);
     Ok(match value {
-        ValueRef::Set(set) => {
-            let texts = set
-                .iter()
-                .filter_map(|member| if let Cow::Borrowed(text) = member { Some(text) } else { None });
-            (set.len(), Box::new(texts.chain(integers.iter().map(Vec::as_slice))))
-        }
+        ValueRef::Set(set) => (set.len(), Box::new(set.iter().filter_map(borrowed).chain(owned))),
+        ValueRef::List(list) if list.cold_bytes() > 0 => (owned.len(), Box::new(owned)),
         ValueRef::List(list) => match needed(list.len()) {
-            (start, count) if is_reversed => (count, Box::new(list.iter_rev().skip(start).take(count))),
-            (start, count) => (count, Box::new(list.range(start, count))),
+            (start, count) if is_reversed => {
+                (count, Box::new(list.iter_rev().skip(start).take(count).filter_map(borrowed)))
+            }
+            (start, count) => (count, Box::new(list.range(start, count).filter_map(borrowed))),
         },
         ValueRef::SortedSet(set) => match needed(set.len()) {
             (start, count) if is_reversed => {

@@ -111,6 +111,8 @@ pub enum CommandError {
     Misconf(Box<str>),
     /// More memory is used than `maxmemory` allows.
     Oom,
+    /// The data are larger than `maxdata` allows.
+    OverMaxdata,
     /// Fewer good replicas than `min-replicas-to-write`.
     NoReplicas,
     /// The key holds a partitioned sorted set, whose members are in other slots. Commands that support such
@@ -192,6 +194,7 @@ impl CommandError {
                 | Self::Aborted(_)
                 | Self::Refused(Refusal::NoMemory | Refusal::NoSpace)
                 | Self::Oom
+                | Self::OverMaxdata
                 | Self::Misconf(_)
                 | Self::NoReplicas
                 | Self::NotInTransaction
@@ -339,6 +342,7 @@ impl fmt::Display for CommandError {
             }
             Self::Misconf(reason) => return write!(f, "MISCONF holdfast cannot log writes: {reason}"),
             Self::Oom => "OOM command not allowed when used memory > 'maxmemory'.",
+            Self::OverMaxdata => "OOM command not allowed when data size > 'maxdata'.",
             Self::NoReplicas => "NOREPLICAS Not enough good replicas to write.",
             Self::Partitioned => {
                 "ERR the key holds a partitioned sorted set. It cannot be used by this command, in MULTI, with WATCH or in a script: send ZADD, \

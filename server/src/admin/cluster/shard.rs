@@ -38,7 +38,7 @@ fn sizes(context: &NodeContext<'_, '_, '_>) -> Next {
     let store = context.node.store.clone();
     let protocol = context.session.protocol;
     let measure = move || {
-        let size = |slot: &Slot| if slot.holds_keys() { slot.memory_bytes() } else { 0 };
+        let size = |slot: &Slot| if slot.holds_keys() { slot.data_bytes() } else { 0 };
         Vec::from_iter(SlotId::all().map(|id| store.slots().with(id, |slot| size(slot))))
     };
     Next::reply_later(async move {

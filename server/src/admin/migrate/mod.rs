@@ -161,6 +161,9 @@ pub fn command(
     // watches.
     keys::key_indexes(CommandId::Migrate, arguments)
         .try_for_each(|index| whole(data.peek(arguments[index])).map(drop))?;
+    let values =
+        keys::key_indexes(CommandId::Migrate, arguments).filter_map(|index| data.peek(arguments[index]));
+    holdfast_commands::results::check_cold_read(data, values.map(|value| value.cold_bytes()).sum())?;
     let payload_of = |key| Some((key, Payload::of(data.get(key)?, data.now_ms(), Dialect::Redis)?));
     let keys = keys::key_indexes(CommandId::Migrate, arguments).map(|index| arguments[index]);
     let payloads: Vec<_> = keys.filter_map(payload_of).collect();

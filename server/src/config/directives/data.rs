@@ -114,7 +114,10 @@ directives! {
 
     /// Maximum memory for data, in bytes. 0 means no limit.
     maxmemory: u64 = memory("maxmemory", "0"),
-    /// Which keys are evicted when `maxmemory` is exceeded.
+    /// Maximum size of the data in memory and on disk together, in bytes. If it is set, the middle of each
+    /// list above 1 MB is kept on disk, and does not count towards `maxmemory`. 0 keeps all data in memory.
+    maxdata: u64 = memory("maxdata", "0"),
+    /// Which keys are evicted when `maxmemory` or `maxdata` is exceeded.
     maxmemory_policy: MaxmemoryPolicy =
         row("maxmemory-policy", ValueKind::OneOf(MaxmemoryPolicy::NAMES), "noeviction"),
     /// The number of keys that are sampled for each key that is evicted. More samples choose better, and take

@@ -169,7 +169,7 @@ fn digests(node: &Node, (first, count): (u16, u16)) -> Vec<SlotDigest> {
         let begun = node.store.slots().try_with(id, |slot| {
             (slot.migration_phase() == MigrationPhase::None && owns(node, id)).then(|| {
                 let lsn = slot.newest_lsn().max(node.store.log().positions().written_lsn()).0;
-                (lsn, slot.memory_bytes() as u64, BegunDigest::of(id, slot))
+                (lsn, slot.data_bytes() as u64, BegunDigest::of(id, slot))
             })
         });
         let Some((lsn, bytes, begun)) = begun.flatten() else { continue };

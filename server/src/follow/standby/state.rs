@@ -180,8 +180,8 @@ pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
         progress,
         is_attached: is_attached(node),
         is_closed: node.store.slots().is_import_target(),
-        memory_bytes: node.all_memory_bytes(),
-        maxmemory: node.config.snapshot().maxmemory,
+        memory_bytes: node.all_data_bytes(),
+        maxmemory: node.config.snapshot().data_bytes_max(),
         users_version: node.users.version() + node.standby.setup_changes(),
         cannot_write: check_space(node, 0)
             .and_then(|()| node.may_append(&node.config.snapshot()))

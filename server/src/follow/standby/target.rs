@@ -332,7 +332,7 @@ pub fn apply(
     batch: &[u8],
 ) -> CommandResult<Next> {
     let slots = steps::slots_of(batch).map_err(CommandError::err)?;
-    let limit = node.config.snapshot().maxmemory;
+    let config = node.config.snapshot();
     check_space(node, batch.len())?;
     let refused = |error: StepError| match error {
         StepError::Space => CommandError::misconf(&LogHealth::NoSpace),
@@ -341,7 +341,11 @@ pub fn apply(
         _ if error.is_newer() => CommandError::text(format!("NEWER {error}")),
         StepError::Format(_) | StepError::Record(_) => CommandError::text(format!("DIFFERS {error}")),
     };
-    steps::check_memory(batch, node.store.slots().memory_bytes(), limit).map_err(refused)?;
+    steps::check_memory(batch, node.store.slots().memory_bytes(), config.maxmemory).map_err(refused)?;
+    if config.maxdata > 0 {
+        steps::check_memory(batch, node.store.slots().data_bytes(), config.maxdata)
+            .map_err(|_| CommandError::OverMaxdata)?;
+    }
     let mut comparisons = Comparisons::default();
     let applied = as_next_batch(node, session, context.data, (number, &slots), |data| {
         steps::apply(data, batch, Some(&mut comparisons)).map_err(refused)?;

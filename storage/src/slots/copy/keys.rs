@@ -75,7 +75,7 @@ impl KeysCopy {
         );
         let after =
             keys.scan_entries(from, scan_count(budget, keys.memory_bytes(), keys.len()), |entry| match entry
-                .memory_bytes()
+                .data_bytes()
             {
                 _ if scan_position_of_key(entry.key()) >= end || self.is_skipped(entry.key()) => {}
                 ..=LARGE_BYTES => emit(entry),
@@ -123,7 +123,7 @@ impl KeysCopy {
     pub(super) fn save(&mut self, keys: &Keyspace, key: &[u8]) -> bool {
         if self.is_ahead(key) && !self.is_skipped(key) {
             match keys.entry_and_size(key) {
-                Some((entry, ..=LARGE_BYTES)) => {
+                Some((entry, _)) if entry.data_bytes() <= LARGE_BYTES => {
                     let old =
                         Entry::with_value(key, value_format::copy(entry.value()), entry.expires_at_ms(), 0);
                     self.values_bytes += old.memory_bytes();

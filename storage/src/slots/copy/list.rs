@@ -7,7 +7,7 @@ use std::ops::Range;
 use crate::mutation::Mutation;
 use crate::mutations_of;
 use crate::types::List;
-use crate::types::list::{NODE_LEN_MAX, SharedNode};
+use crate::types::list::{NODE_LEN_MAX, Node, NodeReader};
 use crate::types::value_format::PartWriter;
 
 /// Number of additional nodes at each end of the list that one step begins to share with the copy.
@@ -16,11 +16,12 @@ const NODES_PER_STEP: usize = if cfg!(test) { 2 } else { 256 };
 /// The progress of a list's copy. The nodes left to copy are, in order, those in `head`, those in `middle`,
 /// and those in `tail` in reverse.
 pub(super) struct ListWalk {
-    head: VecDeque<SharedNode>,
+    head: VecDeque<Node>,
     /// The numbers of the list's nodes that the copy does not share with the list yet. None of them is at an
     /// end of the list.
     middle: Range<i64>,
-    tail: Vec<SharedNode>,
+    tail: Vec<Node>,
+    reader: NodeReader,
     /// Approximate number of bytes that are left to copy, and of bytes that the list has dropped or changed
     /// since the copy began.
     left_bytes: usize,
@@ -31,7 +32,14 @@ impl ListWalk {
     pub(super) fn of(list: &List) -> Self {
         let middle = list.node_numbers();
         let left_bytes = list.memory_bytes();
-        let mut walk = Self { head: VecDeque::new(), middle, tail: Vec::new(), left_bytes, changed_bytes: 0 };
+        let mut walk = Self {
+            head: VecDeque::new(),
+            middle,
+            tail: Vec::new(),
+            reader: NodeReader::default(),
+            left_bytes,
+            changed_bytes: 0,
+        };
         walk.share(list, 1);
         walk
     }
@@ -48,7 +56,7 @@ impl ListWalk {
         while part.len() < budget {
             let next = self.head.pop_front().or_else(|| self.tail.pop_if(|_| is_shared));
             let Some(node) = next else { return is_shared };
-            node.elements().for_each(|element| part.item(&[element]));
+            self.reader.items(&node).for_each(|element| part.item(&[element]));
             self.left_bytes = self.left_bytes.saturating_sub(node.memory_bytes());
         }
         false
@@ -74,8 +82,10 @@ impl ListWalk {
                 return;
             }
         };
-        // In the worst case each element is in a node of its own, so share one node for each element.
-        self.share(list, if is_at_ends { elements } else { usize::MAX });
+        // In the worst case each element is in a node of its own, so share one node for each element. A pop
+        // also warms the next cold nodes. The copy must share them before that, or it would keep their memory.
+        let nodes = if list.cold_bytes() > 0 { elements.saturating_add(NODES_PER_STEP) } else { elements };
+        self.share(list, if is_at_ends { nodes } else { usize::MAX });
         self.changed_bytes += elements.min(list.len()) * list.memory_bytes().div_ceil(list.len().max(1));
     }
 
@@ -107,7 +117,7 @@ mod tests {
             list.pop(end, 2);
             list.push(end, &[0; 2000][..rng.usize(1..2000)]);
         }
-        let kept = walk.head.iter().chain(walk.tail.iter().rev()).flat_map(SharedNode::elements);
+        let kept = walk.head.iter().chain(walk.tail.iter().rev()).flat_map(Node::warm_items);
         assert!(kept.map(|element| element[0]).eq((0..200).rev()));
     }
 
@@ -130,14 +140,14 @@ mod tests {
     fn a_copy_takes_over_the_elements_that_are_cut_off() {
         let mut list = List::default();
         (0..9000).for_each(|_| list.push(ListEnd::Right, b"element"));
-        let places: Vec<_> = list.iter().map(<[u8]>::as_ptr).collect();
+        let places: Vec<_> = list.iter().map(|element| element.as_ptr()).collect();
         let mut walk = ListWalk::of(&list);
         assert_eq!(walk.head.len() + walk.tail.len(), 2, "the beginning walks the list");
         for end in [ListEnd::Left, ListEnd::Right] {
             walk.save_before(&list, &Mutation::ListPop { key: b"k"[..].into(), end, count: 4400 });
             list.pop(end, 4400);
         }
-        let kept = walk.head.iter().chain(walk.tail.iter().rev()).flat_map(SharedNode::elements);
+        let kept = walk.head.iter().chain(walk.tail.iter().rev()).flat_map(Node::warm_items);
         assert!(kept.map(<[u8]>::as_ptr).eq(places));
     }
 }

@@ -156,7 +156,7 @@ const _: () = assert!(size_of::<LockedSlots<'static>>() <= 128);
 pub struct SlotSize {
     /// Number of keys that clients see.
     pub keys: u64,
-    /// Bytes of memory of keys, values and indexes.
+    /// Bytes of memory of keys, values and indexes, as if nothing were cold.
     pub memory_bytes: u64,
 }
 
@@ -340,7 +340,7 @@ impl LockedSlots<'_> {
         let size = |slot: &Slot| {
             let selectable = slot.databases().filter(|(database, _)| database.is_selectable());
             let keys = selectable.map(|(database, _)| slot.visible_keys(database).len() as u64).sum();
-            SlotSize { keys, memory_bytes: slot.memory_bytes() as u64 }
+            SlotSize { keys, memory_bytes: slot.data_bytes() as u64 }
         };
         match self.position(id) {
             Some(position) => size(&self.held[position].slot),

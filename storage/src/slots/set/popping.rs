@@ -54,20 +54,23 @@ impl LockedSlots<'_> {
     pub fn pop_elements(&mut self, key: &[u8], end: ListEnd, count: u64) -> Result<(), Refusal> {
         if self.scratch.expects_flight
             && let Some(ValueRef::List(list)) = self.keyspace(key).peek(key, 0)
-            && !self.has_memory_for(count as usize * (list.memory_bytes() / list.len() + IN_FLIGHT_BYTES))
+            && !self.has_memory_for(
+                count as usize * ((list.memory_bytes() + list.cold_bytes()) / list.len() + IN_FLIGHT_BYTES),
+            )
         {
             return Err(Refusal::NoMemory);
         }
         let mut pop = self.begin_pop(key, Some(end));
         if let (Some(pop), Some(ValueRef::List(list))) = (&mut pop, self.keyspace(key).peek(key, 0)) {
             let expiry_ms = pop.key.expiry_ms.load(Relaxed);
-            let keep = |element| Pop::write_entry(&mut pop.bytes, expiry_ms, element);
+            let mut keep = |element: &[u8]| Pop::write_entry(&mut pop.bytes, expiry_ms, element);
             match end {
+                _ if count == 1 => list.at_end(end).into_iter().for_each(keep),
                 _ if count as usize > PIECE_LEN => {
                     pop.taken = Some(Box::new((expiry_ms, list.copy_end(end, count as usize))))
                 }
-                ListEnd::Left => list.iter().take(count as usize).for_each(keep),
-                ListEnd::Right => list.iter_rev().take(count as usize).for_each(keep),
+                ListEnd::Left => list.iter().take(count as usize).for_each(|it| keep(&it)),
+                ListEnd::Right => list.iter_rev().take(count as usize).for_each(|it| keep(&it)),
             }
         }
         let applied = self.mutate(&Mutation::ListPop { key: key.into(), end, count })?;
@@ -178,21 +181,20 @@ impl LockedSlots<'_> {
         self.select(pop.key.database);
         let Some(end) = pop.end else {
             let added = pop.key.added_since(pop.number);
-            let put_back = |piece: SmallList<(u64, &[u8])>| {
+            let put_back = |piece: SmallList<(u64, Bin<'_>)>| {
                 let value = self.keyspace(key).peek(key, self.now_ms);
-                let is_there =
-                    |member| matches!(value, Some(ValueRef::SortedSet(set)) if set.score(member).is_some());
+                let is_there = |member: &[u8]| matches!(value, Some(ValueRef::SortedSet(set)) if set.score(member).is_some());
                 let missing = piece
                     .into_iter()
-                    .filter(|(_, member)| !added.contains(&hash_of(member)) && !is_there(*member));
-                let entries = missing.map(|(score, member)| (f64::from_bits(score), member.into())).collect();
+                    .filter(|(_, member)| !added.contains(&hash_of(member)) && !is_there(member));
+                let entries = missing.map(|(score, member)| (f64::from_bits(score), member)).collect();
                 self.put_back(key, expiry_ms, &Mutation::SortedSetAdd { key: key.into(), entries })
             };
             return pieces(pop.entries()).map(put_back).sum();
         };
         let put_back =
             |values| self.put_back(key, expiry_ms, &Mutation::ListPush { key: key.into(), end, values });
-        pieces(pop.elements_to_return().map(Bin::from)).map(put_back).sum()
+        pieces(pop.elements_to_return()).map(put_back).sum()
     }
 
     /// Applies a push or an addition, unless the key has expired or has another type. A key that is created
@@ -231,8 +233,9 @@ impl LockedSlots<'_> {
         let database = pop.key.database.0;
         let ticket = Ticket { key, database, is_from_right, holder, issuer, number: numbers(count), count };
         for piece in pieces(ticket.fields().zip(pop.entries())) {
-            let value = |(expiry_ms, element): (u64, &[u8])| [&expiry_ms.to_le_bytes(), element].concat();
-            let pairs = piece.iter().map(|(field, entry)| (field[..].into(), value(*entry).into())).collect();
+            let value =
+                |(expiry_ms, element): &(u64, Bin<'_>)| [&expiry_ms.to_le_bytes()[..], element].concat();
+            let pairs = piece.iter().map(|(field, entry)| (field[..].into(), value(entry).into())).collect();
             self.change_in_flight(&Mutation::HashSet { key: pop.key().into(), pairs })?;
         }
         Ok(ticket)

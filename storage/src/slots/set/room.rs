@@ -78,9 +78,9 @@ impl LockedSlots<'_> {
         self.scratch.uncommitted.record_bytes
     }
 
-    /// Bytes of memory that the node's data have without the uncommitted changes.
-    pub fn committed_memory_bytes(&self) -> u64 {
-        self.slots.memory_bytes().saturating_add_signed(-self.scratch.uncommitted.grown_bytes)
+    /// The size of the node's data in bytes, without the memory that the uncommitted changes have added.
+    pub fn committed_data_bytes(&self) -> u64 {
+        self.slots.data_bytes().saturating_add_signed(-self.scratch.uncommitted.grown_bytes)
     }
 
     /// By how many bytes the uncommitted changes have made the data grow, as far as [`Self::count_memory`]

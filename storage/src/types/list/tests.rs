@@ -1,29 +1,75 @@
 //! Tests of lists.
 
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::nodes::NODES_PASSED;
 use super::*;
+use crate::platform::files::faults;
+use crate::types::cold::{self, Cooling};
+
+const ON: Cooling = Cooling::On { maxdata: 1, free_bytes_min: 0 };
 
 /// Checks the invariants of the nodes.
 fn check(list: &List) {
-    if let Kind::Large(nodes) = list.0.view() {
-        let nodes = nodes.header();
-        assert!(nodes.nodes.len() > 1, "a single node is a small list");
-        nodes.tail.check(&nodes.nodes.back().unwrap().packed);
-        assert_eq!(nodes.length, nodes.nodes.iter().map(|node| node.count as usize).sum::<usize>());
-        assert_eq!(nodes.bytes, nodes.nodes.iter().map(|node| node.packed.len()).sum::<usize>());
-        assert!(nodes.nodes.iter().all(|node| node.count as usize == node.packed.count() && node.count > 0));
-        assert!(nodes.nodes.iter().all(|node| node.count == 1 || node.packed.len() <= NODE_BYTES_MAX + 8));
-    }
+    let Kind::Large(nodes) = list.0.view() else { return };
+    let Nodes { nodes, length, bytes, cold_bytes, tail, .. } = nodes.header();
+    assert!(nodes.len() > 1, "a single node is a small list");
+    assert!(nodes[0].place().is_none());
+    tail.check(nodes.back().unwrap().packed());
+    let sum = |of: fn(&Node) -> usize| nodes.iter().map(of).sum::<usize>();
+    assert_eq!([*length, *bytes, *cold_bytes], [sum(Node::count), sum(Node::bytes), sum(Node::cold_bytes)]);
+    assert!(nodes.iter().all(|node| node.count() > 0));
+    assert!(nodes.iter().all(|node| node.place().is_some() || node.count() == node.packed().count()));
+    assert!(nodes.iter().all(|node| node.count() == 1 || node.bytes() <= NODE_BYTES_MAX + 8));
+}
+
+/// Makes the cold store of this thread use a new directory.
+fn cool(cooling: Cooling) -> tempfile::TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    cold::store().set_directory(directory.path());
+    cold::store().set_cooling(cooling);
+    directory
+}
+
+fn tend(list: &mut List) {
+    std::iter::successors(Some(i64::MIN), |from| list.tend(*from)).count();
+}
+
+fn job(number: u32) -> Vec<u8> {
+    [&number.to_le_bytes()[..], &[b'j'; 996]].concat()
+}
+
+/// A list of 8 MB.
+fn backlog(end: ListEnd) -> List {
+    let mut list = List::default();
+    (0..8000).for_each(|number| list.push(end, &job(number)));
+    list
 }
 
 #[test]
 fn a_list_behaves_like_a_deque() {
+    compare_with_a_deque(12_000);
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn a_list_whose_middle_is_always_cold_behaves_like_a_deque() {
+    let _directory = cool(Cooling::Always);
+    compare_with_a_deque(6000);
+    let counters = &cold::store().counters;
+    assert!(counters.reads.load(Relaxed) > 1000);
+    assert_eq!([counters.files.load(Relaxed), counters.live_bytes.load(Relaxed)], [0, 0]);
+}
+
+fn compare_with_a_deque(steps: u32) {
     for (seed, longest) in [(4, 300), (5, 12), (6, 6_000)] {
         let (mut list, mut model) = (List::default(), VecDeque::<Vec<u8>>::new());
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut most_nodes = 0;
-        for step in 0..if cfg!(miri) { 200 } else { 12_000u32 } {
+        for step in 0..if cfg!(miri) { 200 } else { steps } {
             // Grows, then shrinks, then grows.
-            let growing = step / 4_000 % 2 == 0;
+            let growing = step / (steps / 3) % 2 == 0;
             let length = if rng.u8(..40) == 0 { rng.usize(..longest * 3) } else { rng.usize(..longest) };
             let item = vec![b'a' + (step % 26) as u8; length];
             let index = rng.usize(..=model.len());
@@ -54,6 +100,17 @@ fn a_list_behaves_like_a_deque() {
                     list.pop(ListEnd::Right, count);
                     model.truncate(model.len().saturating_sub(count));
                 }
+                10 if index < model.len() && step % 3 == 0 => {
+                    let value = model[index].clone();
+                    let equal = Vec::from_iter((0..model.len()).filter(|at| model[*at] == value));
+                    let count = equal.len().min(2);
+                    let (end, gone) = match rng.bool() {
+                        true => (ListEnd::Left, &equal[..count]),
+                        false => (ListEnd::Right, &equal[equal.len() - count..]),
+                    };
+                    assert_eq!(list.remove_equal(end, 2, &value), count);
+                    gone.iter().rev().for_each(|at| drop(model.remove(*at)));
+                }
                 10 if index < model.len() => {
                     list.remove(&[index as u64]);
                     model.remove(index);
@@ -65,9 +122,9 @@ fn a_list_behaves_like_a_deque() {
                 }
             }
             check(&list);
-            most_nodes = most_nodes.max(list.runs().count());
+            most_nodes = most_nodes.max(list.node_count());
             assert_eq!(list.len(), model.len());
-            assert_eq!(list.get(index), model.get(index).map(Vec::as_slice));
+            assert_eq!(list.get(index).as_deref(), model.get(index).map(Vec::as_slice));
             if step % 100 == 0 {
                 assert!(
                     list.copy_end(ListEnd::Left, model.len() / 2).iter().eq(list.range(0, model.len() / 2))
@@ -78,6 +135,9 @@ fn a_list_behaves_like_a_deque() {
                         .eq(list.iter_rev().take(model.len() / 2))
                 );
                 list = list.copy();
+                if cold::store().take_pass() {
+                    tend(&mut list);
+                }
                 check(&list);
                 assert!(list.iter().eq(model.iter().map(Vec::as_slice)));
                 assert!(list.iter_rev().eq(model.iter().rev().map(Vec::as_slice)));
@@ -129,4 +189,82 @@ fn the_encoding_follows_the_bytes() {
     assert_eq!(list.encoding(), "quicklist");
     list.pop(ListEnd::Right, 60);
     assert_eq!(list.encoding(), "listpack");
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn a_backlog_stays_small_in_memory_and_each_of_its_bytes_is_written_and_read_once() {
+    let _directory = cool(ON);
+    let counters = &cold::store().counters;
+    for (pushed, popped) in [(ListEnd::Left, ListEnd::Right), (ListEnd::Right, ListEnd::Left)] {
+        [&counters.reads, &counters.written_bytes].into_iter().for_each(|it| it.store(0, Relaxed));
+        let mut list = backlog(pushed);
+        assert_eq!(counters.reads.load(Relaxed), 0, "pushes read nothing");
+        assert_eq!(counters.written_bytes.load(Relaxed), list.cold_bytes() as u64);
+        for number in 0..8000 {
+            assert!(list.memory_bytes() < 400_000);
+            assert_eq!(list.at_end(popped), Some(&job(number)[..]));
+            list.pop(popped, 1);
+        }
+        assert!(counters.reads.load(Relaxed) < 8_000_000 / 50_000);
+        assert_eq!(counters.files.load(Relaxed), 0);
+    }
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn walks_leave_nothing_in_memory_and_a_trim_reads_only_the_new_ends() {
+    let _directory = cool(ON);
+    let reads = || cold::store().counters.reads.swap(0, Relaxed);
+    let mut list = List::default();
+    (0..16_000).for_each(|number| list.push(ListEnd::Right, &job(number % 2)));
+    assert_eq!(list.iter_rev().filter(|element| *element == job(1)).count(), 8000);
+    assert_eq!(list.remove_equal(ListEnd::Right, usize::MAX, &job(1)), 8000);
+    assert!(list.memory_bytes() < 600_000 && list.iter().all(|element| element == job(0)));
+    reads();
+    list.pop(ListEnd::Left, 3000);
+    list.pop(ListEnd::Right, 3000);
+    assert_eq!(reads(), 2);
+    assert_eq!(list.get(1000).as_deref(), Some(&job(0)[..]));
+    assert_eq!(reads(), 1);
+    assert!((998..1200).contains(&(list.cold_bytes_in(500..1500) / 1000)));
+    check(&list);
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn a_list_stays_in_memory_while_the_disk_is_full_and_follows_the_switch_in_a_pass() {
+    let directory = cool(ON);
+    faults::fail(directory.path(), faults::Operation::Write, rustix::io::Errno::NOSPC.raw_os_error());
+    let mut list = backlog(ListEnd::Left);
+    assert_eq!(list.cold_bytes(), 0);
+    faults::clear(directory.path());
+    while !cold::store().take_pass() {
+        std::thread::sleep(std::time::Duration::from_millis(20));
+    }
+    tend(&mut list);
+    assert!(list.memory_bytes() < 400_000);
+    cold::store().set_cooling(Cooling::Off);
+    assert!(cold::store().take_pass() && !cold::store().take_pass());
+    tend(&mut list);
+    assert_eq!((list.cold_bytes(), cold::store().counters.files.load(Relaxed)), (0, 0));
+    assert!(list.iter_rev().eq((0..8000).map(job)));
+}
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn a_slow_list_does_not_keep_the_files_of_a_drained_one() {
+    let _directory = cool(ON);
+    let file_bytes = || cold::store().counters.file_bytes.load(Relaxed);
+    let (mut slow, mut fast) = (backlog(ListEnd::Right), List::default());
+    for number in 8000..48_000 {
+        if number % 10 == 0 { &mut slow } else { &mut fast }.push(ListEnd::Right, &job(number));
+    }
+    assert!(cold::store().take_pass());
+    drop(fast);
+    assert!(file_bytes() > 40_000_000 && cold::store().take_pass());
+    tend(&mut slow);
+    assert!(file_bytes() < 16_000_000, "{}", file_bytes());
+    assert!(!cold::store().take_pass(), "the cleaning ends");
+    assert!(slow.iter().eq((0..8000).chain((8000..48_000).step_by(10)).map(job)));
 }

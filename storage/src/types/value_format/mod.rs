@@ -213,7 +213,7 @@ impl Writer<'_> {
             }
             ValueRef::List(list) => {
                 self.begin(Kind::List, list.len());
-                list.iter().for_each(|element| self.item(element));
+                list.iter().for_each(|element| self.item(&element));
             }
             ValueRef::Set(set) => {
                 self.begin(Kind::Set, set.len());
@@ -267,7 +267,7 @@ pub fn encode_in_parts(value: ValueRef<'_>, part_bytes: usize, each: &mut dyn Fn
         ValueRef::Hash(hash) => {
             hash.iter().for_each(|(field, value)| add(&|part| part.field(hash, field, value)))
         }
-        ValueRef::List(list) => list.iter().for_each(|element| add(&|part| part.item(&[element]))),
+        ValueRef::List(list) => list.iter().for_each(|element| add(&|part| part.item(&[&element]))),
         ValueRef::Set(set) => set.iter().for_each(|member| add(&|part| part.item(&[&member]))),
         ValueRef::SortedSet(set) => {
             set.iter_from(0).for_each(|(member, score)| add(&|part| part.scored(member, score)))

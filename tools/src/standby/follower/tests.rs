@@ -90,7 +90,7 @@ impl Standby {
 
     fn list(&self) -> Vec<Vec<u8>> {
         self.0.slots().with(slot(), |slot| match slot.keyspace(DatabaseId::ZERO).peek(KEY, 0) {
-            Some(ValueRef::List(list)) => list.iter().map(<[u8]>::to_vec).collect(),
+            Some(ValueRef::List(list)) => list.iter().map(|element| element.into_owned()).collect(),
             _ => Vec::new(),
         })
     }

@@ -47,7 +47,7 @@ fn for_each_item(encoded: &[u8], each: &mut dyn FnMut(Item<'_>)) -> Result<Type,
             Type::Hash
         }
         ValueRef::List(list) => {
-            list.iter().for_each(|element| each(Item::Bytes(element)));
+            list.iter().for_each(|element| each(Item::Bytes(&element)));
             Type::List
         }
         ValueRef::Set(set) => {

@@ -1,0 +1,24 @@
+//! What INFO shows about cold data.
+
+use std::sync::atomic::AtomicU64;
+
+/// The figures of a cold store. They are atomics, so that reading them never waits for the disk.
+#[derive(Default, Debug)]
+pub struct Counters {
+    /// Bytes of the keys' values that are cold. Two keys that share data, as after COPY, count twice.
+    pub data_bytes: AtomicU64,
+    /// The number of open cold files.
+    pub files: AtomicU64,
+    /// The total size of these files, in bytes.
+    pub file_bytes: AtomicU64,
+    /// The part of `file_bytes` that is still needed, by a key or by a copy in progress.
+    pub live_bytes: AtomicU64,
+    /// Bytes written since the start.
+    pub written_bytes: AtomicU64,
+    /// The number of reads since the start.
+    pub reads: AtomicU64,
+    /// The total duration of these reads, in µs.
+    pub read_us: AtomicU64,
+    /// The number of writes that have failed, or were not tried because the disk was nearly full.
+    pub failed_writes: AtomicU64,
+}
