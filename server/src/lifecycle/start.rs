@@ -171,6 +171,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
         node = %store.node_id(),
         keys = store.slots().key_count(),
         image_keys = restart.snapshot_keys,
+        cold_bytes = Some(holdfast_storage::types::cold::store().data_bytes()).filter(|bytes| *bytes > 0),
         records = restart.records,
         end_lsn = restart.recovery.end.0,
         took_ms = restart.took_ms,

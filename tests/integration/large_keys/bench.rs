@@ -24,6 +24,13 @@ pub struct Size {
     pub element_bytes: u64,
     /// With the default timers, a standby, and the margin as each member's real memory limit.
     pub is_real: bool,
+    /// If this is set, it is `maxmemory`, and the nodes have a `maxdata` that leaves room for the value.
+    pub cold_above_mib: Option<u64>,
+}
+
+/// The size of a node's keys and values, in memory and on disk.
+fn data_bytes(client: &mut Client) -> u64 {
+    client.info::<u64>("used_memory_dataset") + client.info::<u64>("used_data_cold")
 }
 
 /// A cgroup whose process the kernel kills when it needs more memory.
@@ -80,9 +87,17 @@ impl Bench {
         let quarters = if kind.ends_with("-element") || kind == "json" { 7 } else { 5 };
         let (suite, maxmemory) =
             (crate::suite("large-keys").with_medium_timers(), size.value_mib * MIB * quarters / 4 + 4 * MIB);
-        let (limit, margin) = (maxmemory.to_string(), 2 * maxmemory + 128 * MIB);
-        let mut set =
-            ReplicaSet::stopped(suite, name, 3, &["--maxmemory", &limit, "--cluster-auto-join", "yes"]);
+        let (maxmemory, maxdata) =
+            size.cold_above_mib.map_or((maxmemory, 0), |mib| (mib * MIB, 2 * maxmemory));
+        let ([limit, maxdata], margin) =
+            ([maxmemory, maxdata].map(|it| it.to_string()), 2 * maxmemory + 128 * MIB);
+        let limits_of_data = ["--maxmemory", &limit, "--maxdata", &maxdata];
+        let mut set = ReplicaSet::stopped(
+            suite,
+            name,
+            3,
+            &[&limits_of_data[..], &["--cluster-auto-join", "yes"]].concat(),
+        );
         let (archive, seeds, mut limits) =
             (format!("file://{}/archive", set.directory().display()), set.addresses().join(" "), Vec::new());
         for node in &mut set.nodes {
@@ -104,8 +119,7 @@ impl Bench {
         crate::tool::tool(&format!("cluster create {seeds}")).unwrap();
         assert_eq!(set.wait_until_settled(), 0);
         let standby = size.is_real.then(|| {
-            let node =
-                Node::started(crate::BINARY, &set.directory().join("standby"), &["--maxmemory", &limit]);
+            let node = Node::started(crate::BINARY, &set.directory().join("standby"), &limits_of_data);
             (Service::follow(&set.addresses()[0], &node.address().to_string(), &[]), node)
         });
         let (mut client, idle) = (set.client(0), vec![set.service_client(1), set.service_client(2)]);
@@ -140,7 +154,7 @@ impl Bench {
         };
         let groups = ["group", "unread"].map(|group| pending(&mut self.client, group));
         let rest = format!("{groups:?} {}", self.client.say("EXISTS big {big}1"));
-        (self.client.info("used_memory_dataset"), rest)
+        (data_bytes(&mut self.client), rest)
     }
 
     /// Makes the value, unless it is still nearly whole.
@@ -186,7 +200,7 @@ impl Bench {
         let script =
             self.script(&format!("for i = ARGV[1] + 1, ARGV[1] + 1000 do local e = element(i) {add} end"));
         self.count = 0;
-        while self.count == 0 || self.client.info::<u64>("used_memory_dataset") < bytes {
+        while self.count == 0 || data_bytes(&mut self.client) < bytes {
             assert_eq!(self.client.call(&["EVAL", &script, "0", &self.count.to_string()]), Reply::Null);
             self.count += 1000;
         }
@@ -314,7 +328,9 @@ impl Bench {
             let is_full = resident[0] + self.size.value_mib * MIB > self.margin / 10 * 9;
             let fault = format!("{what}: {error} (the master had {} MiB)", resident[0] / MIB);
             println!("{fault}");
-            self.demand(self.size.is_real && is_full && error.starts_with("OOM"), fault);
+            let reads_all =
+                self.size.cold_above_mib.is_some() && error.contains("read the value in smaller parts");
+            self.demand(reads_all || self.size.is_real && is_full && error.starts_with("OOM"), fault);
         }
         let (took, after) = (began.elapsed(), number(&mut self.client));
         let [grown, logged, replied] = [0, 1, 2].map(|at| after[at].saturating_sub(before[at]));

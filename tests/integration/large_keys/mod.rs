@@ -33,7 +33,9 @@ fn check_chosen(bench: &mut Bench, kind: &str) {
     calls_for(kind).iter().filter(|call| call.is_chosen(kind)).for_each(|call| bench.check(call, false));
 }
 
-const SMALL: Size = Size { value_mib: 72, element_bytes: 1000, is_real: false };
+const SMALL: Size = Size { value_mib: 72, element_bytes: 1000, is_real: false, cold_above_mib: None };
+/// A list that is as large as the whole memory margin.
+const COLD: Size = Size { value_mib: 144, cold_above_mib: Some(8), ..SMALL };
 
 #[test]
 fn chosen_commands_and_the_tools_stay_within_the_margin() {
@@ -44,6 +46,37 @@ fn chosen_commands_and_the_tools_stay_within_the_margin() {
         }
         check_chosen(bench, kind);
     });
+}
+
+#[test]
+fn a_list_larger_than_memory_passes_through_the_tools() {
+    check_kinds("cold", &["list"], COLD, |bench, _| {
+        tools::check_tools(bench);
+        bench.check(&Call { text: "lrem big 0 SAME".into(), is_script: false }, false);
+    });
+}
+
+fn check_cold_list(name: &str, size: Size, is_wanted: fn(&Call) -> bool) {
+    check_kinds(name, &["list"], size, |bench, kind| {
+        tools::check_tools(bench);
+        if !size.is_real {
+            tools::check_migration(bench);
+        }
+        calls_for(kind).iter().filter(|call| is_wanted(call)).for_each(|call| bench.check(call, false));
+    });
+}
+
+#[test]
+#[ignore = "it takes minutes: .ci/stress runs it"]
+fn every_command_and_tool_works_on_a_cold_list() {
+    check_cold_list("every-cold", COLD, |_| true);
+}
+
+#[test]
+#[ignore = "it takes 20 GB of disk: .ci/stress runs it"]
+fn timed_a_cold_list_of_five_times_a_real_memory_limit_passes_through_the_tools() {
+    let size = Size { value_mib: 5 * 256, cold_above_mib: Some(64), is_real: true, ..SMALL };
+    check_cold_list("real-cold", size, |call| call.is_chosen("list") && !call.is_script);
 }
 
 fn check_elements(name: &str, kinds: &[&'static str], with_tools: bool) {

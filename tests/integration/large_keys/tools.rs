@@ -82,8 +82,11 @@ pub fn check_tools(bench: &mut Bench) {
 
 /// Moves the slot of the value that [`check_tools`] has exported to another shard, during checkpoints.
 pub fn check_migration(bench: &mut Bench) {
-    let (maxmemory, slot) = (bench.client.info::<String>("maxmemory"), slot_of("big"));
-    let cluster = ClusterUnderTest::formed(crate::suite("large-keys"), "moved", &["--maxmemory", &maxmemory]);
+    let ([maxmemory, maxdata], slot) =
+        (["maxmemory", "maxdata"].map(|name| bench.client.info::<String>(name)), slot_of("big"));
+    let options = ["--maxmemory", &maxmemory, "--maxdata", &maxdata];
+    let cluster =
+        ClusterUnderTest::formed(crate::suite("large-keys"), &format!("moved-{maxmemory}"), &options);
     let file = bench.set.directory().join("dump.rdb");
     tool(&format!("import --from {} --to {}", file.display(), cluster.addresses()[0])).unwrap();
     let (one, other) = two_masters(&cluster, slot);

@@ -1,0 +1,154 @@
+//! `maxdata`: the middle of a large list is on disk, and clients notice nothing. `large_keys` tests the tools.
+
+use std::os::unix::fs::FileExt;
+
+use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::cluster::Suite;
+use holdfast_harness::process::Node;
+use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
+
+use crate::BINARY;
+use crate::tool::{assert_has, tool};
+
+const SUITE: Suite = crate::suite("cold_data");
+const MB: u64 = 1_000_000;
+
+fn job(number: u64) -> String {
+    format!("{number:010000}")
+}
+
+/// Pushes the jobs with these numbers, which take 10 KB each, 50 at a time. Returns the first error.
+fn push(client: &mut Client, numbers: std::ops::Range<u64>) -> Option<String> {
+    for first in numbers.step_by(50) {
+        let request = ["LPUSH", "jobs"].map(str::to_owned).into_iter().chain((first..first + 50).map(job));
+        if let Reply::Error(text) = client.call(&Vec::from_iter(request)) {
+            return Some(text);
+        }
+    }
+    None
+}
+
+fn pop(client: &mut Client, numbers: std::ops::Range<u64>) {
+    numbers.for_each(|number| assert!(client.call(&["RPOP", "jobs"]).text() == job(number), "job {number}"));
+}
+
+fn wait_for_field(client: &mut Client, name: &str, is_reached: impl Fn(u64) -> bool) {
+    wait_for(name, TIMEOUT, || {
+        Some(client.info(name)).filter(|value| !is_reached(*value)).map(|it: u64| it.to_string())
+    });
+}
+
+#[test]
+fn maxdata_is_switched_on_limits_the_data_outlasts_a_start_and_is_switched_off() {
+    let mut node = Node::temporary(BINARY, &["--maxmemory", "16mb"]);
+    let mut client = node.client();
+    assert_eq!(push(&mut client, 0..1000), None);
+    assert_eq!(client.info::<u64>("cold_files"), 0);
+    assert_has(&client.say("CONFIG SET maxdata 1000000gb"), &["needs a disk of at least"]);
+    tool(&format!("config set maxdata 60mb --node {}", node.address())).unwrap();
+    wait_for_field(&mut client, "used_data_cold", |bytes| bytes > 9 * MB);
+    assert_has(&push(&mut client, 1000..9000).unwrap(), &["OOM", "'maxdata'"]);
+    let length = client.call(&["LLEN", "jobs"]).integer() as u64;
+    assert!(length > 5000 && client.info::<u64>("used_memory") < 8 * MB);
+    assert!(client.call(&["MEMORY", "USAGE", "jobs"]).integer() as u64 > 50 * MB);
+    assert_has(&client.say("CONFIG SET maxdata 0"), &["stored value"]);
+    assert_has(
+        &tool(&format!("config set maxdata 0 --node {}", node.address())).unwrap_err(),
+        &["do not fit into memory"],
+    );
+    for too_long in ["LRANGE jobs 0 -1", "DUMP jobs", "SORT jobs ALPHA", "LPOP jobs 5000"] {
+        assert_has(&client.say(too_long), &["OOM", "in smaller parts"]);
+    }
+
+    // The stored setting is known only after the data are loaded.
+    node.kill();
+    node.start();
+    let mut client = node.client();
+    assert_has(&node.log(), &["cold_bytes=6"]);
+    pop(&mut client, 0..length - 500);
+    assert!(client.info::<u64>("cold_file_bytes") < 15 * MB);
+    tool(&format!("config set maxdata 0 --node {}", node.address())).unwrap();
+    wait_for_field(&mut client, "cold_files", |files| files == 0);
+    pop(&mut client, length - 500..length);
+}
+
+#[test]
+fn eviction_at_maxdata_removes_no_more_than_it_has_to() {
+    let node = Node::temporary(BINARY, &["--maxdata", "20mb", "--maxmemory-policy", "volatile-ttl"]);
+    let mut client = node.client();
+    client.run_all(&["SET small 1 EX 9000"]);
+    assert_eq!(push(&mut client, 0..1000), None);
+    client.run_all(&["RENAME jobs old", "EXPIRE old 5000"]);
+    assert_eq!(push(&mut client, 0..1200), None);
+    assert_eq!([client.say("EXISTS old"), client.say("EXISTS small jobs")], ["0", "2"]);
+}
+
+#[test]
+fn every_list_command_answers_the_same_when_everything_is_cold() {
+    let (warm, directory) = (Node::temporary(BINARY, &[]), tempfile::tempdir().unwrap());
+    let mut cold = Node::new(BINARY, directory.path(), &[]);
+    cold.set_environment("HOLDFAST_TEST_ALWAYS_COLD", "yes");
+    cold.start();
+    let (mut clients, mut rng) = ([warm.client(), cold.client()], fastrand::Rng::with_seed(94));
+    let commands = [
+        "LPUSH K E E E E E E E E",
+        "RPUSH K E E E E E E E E",
+        "RPUSH K E E E E E E E E",
+        "LPOP K 3",
+        "RPOP K",
+        "BRPOP K 0.001",
+        "LMPOP 2 K K RIGHT COUNT 5",
+        "LMOVE K K LEFT RIGHT",
+        "LINDEX K N",
+        "LRANGE K N N",
+        "LSET K N E",
+        "LINSERT K AFTER E E",
+        "LREM K 1 E",
+        "LREM K -2 E",
+        "LPOS K E RANK -2 COUNT 3",
+        "LTRIM K 1 -3",
+        "SORT K ALPHA LIMIT 3 4",
+        "SORT K BY none DESC LIMIT 7 9",
+        "SORT K BY none LIMIT 7 9",
+        "COPY K K REPLACE",
+        "DUMP K",
+        "MEMORY USAGE K",
+        "OBJECT ENCODING K",
+        "DEBUG DIGEST-VALUE K",
+    ];
+    for _ in 0..3000 {
+        let command = rng.choice(commands).unwrap();
+        let word = |word: &str| match word {
+            "K" => rng.choice(["{a}1", "{a}2", "b"]).unwrap().to_owned(),
+            "E" => rng.usize(..30).to_string().repeat([1, 700, 2500][rng.usize(..3)]),
+            "N" => rng.i32(-200..200).to_string(),
+            _ => word.to_owned(),
+        };
+        let request = Vec::from_iter(command.split(' ').map(word));
+        let [expected, reply] = clients.each_mut().map(|client| client.call(&request));
+        assert!(reply == expected, "{:.80}", request.join(" "));
+    }
+    assert!(clients[1].info::<u64>("cold_reads") > 1000);
+}
+
+#[test]
+fn a_damaged_cold_file_stops_only_its_member_and_no_job_is_lost() {
+    let mut set = ReplicaSet::formed(SUITE, "damaged", &["--maxdata", "100mb"]);
+    let mut client = set.service_client(2);
+    assert_eq!(push(&mut client, 0..500), None);
+    for entry in std::fs::read_dir(format!("/proc/{}/fd", set.nodes[0].pid())).unwrap().flatten() {
+        if std::fs::read_link(entry.path()).is_ok_and(|path| path.to_string_lossy().contains("holdfast-cold"))
+        {
+            std::fs::File::options()
+                .write(true)
+                .open(entry.path())
+                .unwrap()
+                .write_all_at(b"rot", 500_000)
+                .unwrap();
+        }
+    }
+    pop(&mut client, 0..500);
+    assert!(!set.nodes[0].wait().success());
+    assert_has(&set.nodes[0].log(), &["cannot read data that were moved from memory to a cold file"]);
+}
