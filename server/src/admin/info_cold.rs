@@ -19,6 +19,7 @@ pub(super) fn cold(node: &Node, text: &mut String) {
         ("cold_file_bytes", counters.file_bytes.load(Relaxed)),
         ("cold_written_bytes", counters.written_bytes.load(Relaxed)),
         ("cold_failed_writes", counters.failed_writes.load(Relaxed)),
+        ("cold_writes_failing", u64::from(counters.is_failing.load(Relaxed))),
         ("cold_reads", counters.reads.load(Relaxed)),
         ("cold_read_usec", counters.read_us.load(Relaxed)),
     ];

@@ -1,6 +1,6 @@
 //! What INFO shows about cold data.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 /// The figures of a cold store. They are atomics, so that reading them never waits for the disk.
 #[derive(Default, Debug)]
@@ -21,4 +21,6 @@ pub struct Counters {
     pub read_us: AtomicU64,
     /// The number of writes that have failed, or were not tried because the disk was nearly full.
     pub failed_writes: AtomicU64,
+    /// Whether the newest write has failed, and data may still be waiting to be written.
+    pub is_failing: AtomicBool,
 }

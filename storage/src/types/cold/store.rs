@@ -75,8 +75,6 @@ struct State {
     directory: PathBuf,
     /// The open files, oldest first. The last one is appended to.
     files: Vec<Weak<ColdFile>>,
-    /// Whether the newest write has failed.
-    is_failing: bool,
 }
 
 /// The cold store of this process. In this crate's tests, each thread has its own.
@@ -154,8 +152,8 @@ impl ColdStore {
     /// then count towards `maxmemory`, at which a master refuses further growth.
     pub(crate) fn write(&'static self, bytes: &[u8]) -> Option<Place> {
         let written = self.file_for(bytes.len() as u64).and_then(|file| file.append(bytes));
-        let mut state = self.state.lock();
-        let was_failing = std::mem::replace(&mut state.is_failing, written.is_err());
+        let state = self.state.lock();
+        let was_failing = self.counters.is_failing.swap(written.is_err(), Relaxed);
         let directory = state.directory.display();
         match &written {
             Ok(_) if was_failing => tracing::info!(%directory, "data can be moved to cold files again"),
@@ -226,6 +224,9 @@ impl ColdStore {
     /// much more space than their data, this first retires those that are less than half full. A queue alone
     /// never needs that, because its oldest files become empty.
     pub fn take_pass(&self) -> bool {
+        // Each failed write asks for a pass. So if no pass is due, nothing is left to write, for example
+        // because the list was drained meanwhile.
+        self.counters.is_failing.fetch_and(self.needs_pass.load(Relaxed), Relaxed);
         let [files, file_bytes, live_bytes] =
             [&self.counters.files, &self.counters.file_bytes, &self.counters.live_bytes]
                 .map(|it| it.load(Relaxed));
@@ -259,5 +260,28 @@ impl ColdShare {
 impl Drop for ColdShare {
     fn drop(&mut self) {
         self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_count_as_failing_until_one_succeeds_or_a_pass_has_nothing_to_write() {
+        let temp = tempfile::tempdir().unwrap();
+        let is_failing = || store().counters.is_failing.load(Relaxed);
+        let write_in = |directory: &Path| {
+            store().set_directory(directory);
+            store().write(b"job");
+            store().paused_until_ms.store(0, Relaxed);
+        };
+        write_in(&temp.path().join("missing"));
+        assert!(is_failing());
+        write_in(temp.path());
+        assert!(!is_failing());
+        write_in(&temp.path().join("missing"));
+        assert!(store().take_pass() && is_failing());
+        assert!(!store().take_pass() && !is_failing());
     }
 }
