@@ -204,10 +204,13 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
         }
     }
     text.extend(memory(&cluster.nodes).map(|memory| format!("memory   {memory}\n")));
-    text.extend(
-        memory_warning(&cluster.nodes)
-            .map(|it| format!("{} {it}\n", painter.paint("warning ", Colour::Yellow))),
-    );
+    text.extend(data(&cluster.nodes).map(|data| format!("data     {data}\n")));
+    for check in [memory_limit_warning, fixed_data_warning] {
+        text.extend(
+            warning(&cluster.nodes, check)
+                .map(|it| format!("{} {it}\n", painter.paint("warning ", Colour::Yellow))),
+        );
+    }
     text.extend(disk(&cluster.nodes).map(|disk| format!("disk     {disk}\n")));
     text.extend(summary::archive(&cluster.nodes).map(|archive| format!("archive  {archive}\n")));
     text.extend(standby::summary(&cluster.nodes).map(|standby| format!("standby  {standby}\n")));
@@ -373,12 +376,38 @@ fn memory(nodes: &[Node]) -> Option<String> {
     })
 }
 
-/// A warning about the first node whose `maxmemory` is too high for its memory limit. This does not count as
-/// a problem yet.
-fn memory_warning(nodes: &[Node]) -> Option<String> {
-    let mut all = stats(nodes).filter(|(node, _)| !node.is_witness).filter_map(|(node, stats)| {
-        Some(format!("{} has {}", node.address, memory_limit::warning(stats.memory_limit, stats.maxmemory)?))
-    });
+/// The node that is closest to its `maxdata`, if any node has one.
+fn data(nodes: &[Node]) -> Option<String> {
+    let (node, NodeStats { data, .. }) =
+        stats(nodes).max_by_key(|(_, stats)| (stats.data.percent(), stats.data.used_bytes()))?;
+    Some(format!(
+        "up to {} % of maxdata used ({})\n         {} in memory, {} on disk",
+        data.percent()?,
+        node.address,
+        human_bytes(data.fixed_bytes),
+        human_bytes(data.cold_bytes)
+    ))
+}
+
+fn memory_limit_warning(stats: &NodeStats) -> Option<String> {
+    memory_limit::warning(stats.memory_limit, stats.maxmemory)
+}
+
+/// An operator who has set `maxdata` may not expect that the node can still run out of memory.
+fn fixed_data_warning(stats: &NodeStats) -> Option<String> {
+    (stats.data.maxdata > 0 && stats.maxmemory > 0 && stats.data.fixed_bytes > stats.maxmemory / 2).then(|| {
+        format!(
+            "{} of data that cannot be moved to disk, which is more than half of maxmemory. Only long lists are moved: if other data keep growing, raise maxmemory",
+            human_bytes(stats.data.fixed_bytes)
+        )
+    })
+}
+
+/// A warning about the first node for which `check` finds something. This does not count as a problem yet.
+fn warning(nodes: &[Node], check: fn(&NodeStats) -> Option<String>) -> Option<String> {
+    let mut all = stats(nodes)
+        .filter(|(node, _)| !node.is_witness)
+        .filter_map(|(node, stats)| Some(format!("{} has {}", node.address, check(stats)?)));
     let first = all.next()?;
     Some(match all.count() {
         0 => first,
@@ -507,6 +536,22 @@ mod tests {
             shown.starts_with("OK") && shown.contains(warning) && shown.contains("Likewise 1 more"),
             "{shown}"
         );
+    }
+
+    #[test]
+    fn with_maxdata_memory_and_disk_are_shown_and_much_fixed_data_is_a_warning() {
+        let shown = |maxdata: u64, fixed_bytes: u64| {
+            let mut cluster = cluster();
+            let data = &mut cluster.nodes[1].stats.as_mut().unwrap().data;
+            (data.maxdata, data.fixed_bytes, data.cold_bytes) = (maxdata, fixed_bytes, 16 << 30);
+            text(&cluster, Painter::plain(), false)
+        };
+        let lines = "\ndata     up to 50 % of maxdata used (192.168.100.101:7000)\n         \
+                     4.0 GiB in memory, 16.0 GiB on disk\ndisk ";
+        assert!(shown(40 << 30, 4 << 30).contains(lines));
+        let warning = "\nwarning  192.168.100.101:7000 has 5.0 GiB of data that cannot be moved to disk";
+        assert!(shown(40 << 30, 5 << 30).contains(warning));
+        assert!(!shown(0, 5 << 30).contains("data"));
     }
 
     #[test]

@@ -141,6 +141,8 @@ pub struct NodeStats {
     pub maxmemory: u64,
     /// The memory limit of its process, bytes; 0 for none.
     pub memory_limit: u64,
+    /// How much of its data is in memory, and how much is on disk.
+    pub data: Data,
     /// The node has failed to open its `service-port`.
     pub cannot_open_service_port: bool,
     /// Databases that its clients can select; `None` on a lone node.
@@ -161,7 +163,7 @@ pub struct NodeStats {
     pub refused_nodes: u64,
     /// The number of nodes that may not have this node's new secret or password yet.
     pub nodes_with_old_secret: u64,
-    /// Bytes of its log and its slot snapshots on the disk.
+    /// Bytes of its log, its slot snapshots and its cold files on the disk.
     pub disk_used_bytes: u64,
     /// Connected clients.
     pub clients: u64,
@@ -189,6 +191,31 @@ pub struct NodeStats {
     pub standby: Standby,
     /// The node's settings and passwords, and the related clusters that it has met.
     pub safety: Safety,
+}
+
+/// The size of a node's data, of which a part may be in cold files.
+#[derive(Serialize, Default, Debug)]
+pub struct Data {
+    /// `maxdata`; 0 if it is not set.
+    pub maxdata: u64,
+    /// Bytes that are in memory, and cannot be moved to the disk.
+    pub fixed_bytes: u64,
+    /// Bytes that are in cold files.
+    pub cold_bytes: u64,
+    /// Data stay in memory because they cannot be written to a cold file.
+    pub are_cold_writes_failing: bool,
+}
+
+impl Data {
+    /// The bytes that count towards `maxdata`.
+    pub fn used_bytes(&self) -> u64 {
+        self.fixed_bytes + self.cold_bytes
+    }
+
+    /// How much of `maxdata` is used; `None` if it is not set.
+    pub fn percent(&self) -> Option<u64> {
+        (self.used_bytes() * 100).checked_div(self.maxdata)
+    }
 }
 
 /// The problems that a restart of a node, or a failover to the node, would reveal.

@@ -9,6 +9,8 @@ use crate::platform::time::utc;
 
 /// The percentage of `maxmemory` from which memory is a problem, on nodes that refuse writes when full.
 const MEMORY_PERCENT_MAX: u64 = 90;
+/// The same for `maxdata`. It is lower, because raising `maxdata` may need a larger disk first.
+const DATA_PERCENT_MAX: u64 = 80;
 /// A certificate is reported this many seconds before it expires. Automatic renewal happens earlier than
 /// that.
 const CERTIFICATE_S_MIN: u64 = 7 * 86_400;
@@ -71,6 +73,8 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
                 databases(node, nodes),
                 write_ack(node, nodes),
                 memory(node),
+                data(node),
+                cold_writes(node),
                 disk(node),
                 slow_disk(node),
                 checkpoints(node),
@@ -203,6 +207,31 @@ fn memory(node: &Node) -> Found {
         "raise maxmemory, delete keys, or add a master: holdfast cluster add"
     };
     Some((what, remedy.to_owned()))
+}
+
+fn data(node: &Node) -> Found {
+    let stats = node.stats.as_ref()?;
+    let percent = stats.data.percent()?;
+    let used = human_bytes(stats.data.used_bytes());
+    let max = human_bytes(stats.data.maxdata);
+    let what = match percent {
+        _ if stats.evicts_keys || percent < DATA_PERCENT_MAX => return None,
+        100.. => format!("its data have reached maxdata ({used} of {max}): writes are refused"),
+        _ => format!("its data take {percent} % of maxdata ({used} of {max}): at 100 % writes are refused"),
+    };
+    let remedy = "check that the workers of long queues are running, delete keys, or raise maxdata if the \
+        disks are large enough (docs/operations/cold-data.md)";
+    Some((what, remedy.to_owned()))
+}
+
+fn cold_writes(node: &Node) -> Found {
+    node.stats.as_ref()?.data.are_cold_writes_failing.then(|| {
+        let what = "it cannot write to its cold files: new data stay in memory, and count towards maxmemory";
+        (
+            what.to_owned(),
+            "free space on its disk, or check the disk; the node's log has the error".to_owned(),
+        )
+    })
 }
 
 fn disk(node: &Node) -> Found {
@@ -431,6 +460,26 @@ mod tests {
         change(&mut nodes[1], &mut stats);
         nodes[1].stats = Some(stats);
         problems(&nodes, 1_000_000_000).into_iter().map(|problem| problem.what).collect()
+    }
+
+    #[test]
+    fn maxdata_is_named_well_before_it_is_reached() {
+        let data = |cold_bytes, evicts_keys| {
+            found(|_, stats| {
+                (stats.data.maxdata, stats.data.fixed_bytes) = (100, 10);
+                (stats.data.cold_bytes, stats.evicts_keys) = (cold_bytes, evicts_keys);
+            })
+        };
+        assert_eq!(data(69, false), [""; 0]);
+        assert!(data(70, false)[0].starts_with("its data take 80 % of maxdata (80 B of 100 B)"));
+        assert_eq!(data(90, false), ["its data have reached maxdata (100 B of 100 B): writes are refused"]);
+        assert_eq!(data(90, true), [""; 0], "a cache is always full");
+    }
+
+    #[test]
+    fn failing_cold_writes_are_a_problem() {
+        let failing = found(|_, stats| stats.data.are_cold_writes_failing = true);
+        assert!(failing[0].starts_with("it cannot write to its cold files"));
     }
 
     #[test]

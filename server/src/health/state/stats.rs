@@ -2,7 +2,7 @@
 
 use holdfast_protocol::node_line::{Fields, parse_parts};
 
-use crate::health::report::{Archive, BEFORE_REMEDY, NodeStats, PROBLEM_PREFIX, Safety, Standby};
+use crate::health::report::{Archive, BEFORE_REMEDY, Data, NodeStats, PROBLEM_PREFIX, Safety, Standby};
 
 /// A node's resources and load.
 pub fn stats(own: &Fields) -> NodeStats {
@@ -53,6 +53,12 @@ pub fn stats(own: &Fields) -> NodeStats {
         used_memory: number("used_memory").unwrap_or(0),
         maxmemory: number("maxmemory").unwrap_or(0),
         memory_limit: number("memory_limit").unwrap_or(0),
+        data: Data {
+            maxdata: number("maxdata").unwrap_or(0),
+            fixed_bytes: number("used_data_fixed").unwrap_or(0),
+            cold_bytes: number("used_data_cold").unwrap_or(0),
+            are_cold_writes_failing: text("cold_writes_failing") == "1",
+        },
         cannot_open_service_port: text("service_port_state") == "failed",
         databases: number("databases"),
         acknowledges_locally: own.get("write_ack").map(|ack| ack == "local"),
@@ -63,7 +69,9 @@ pub fn stats(own: &Fields) -> NodeStats {
         certificate_ends_at: number("tls_certificate_ends_at").filter(|seconds| *seconds > 0),
         refused_nodes: number("cluster_refused_nodes").unwrap_or(0),
         nodes_with_old_secret: number("cluster_nodes_with_old_secret").unwrap_or(0),
-        disk_used_bytes: number("log_bytes").unwrap_or(0) + number("aof_base_size").unwrap_or(0),
+        disk_used_bytes: number("log_bytes").unwrap_or(0)
+            + number("aof_base_size").unwrap_or(0)
+            + number("cold_file_bytes").unwrap_or(0),
         clients: number("connected_clients").unwrap_or(0),
         commands_per_second: number("instantaneous_ops_per_sec").unwrap_or(0),
         command_p99_us: number("instantaneous_p99_usec").unwrap_or(0),

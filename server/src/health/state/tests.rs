@@ -38,10 +38,13 @@ fn a_node_that_refuses_writes_or_cannot_vote_or_lead_is_never_well() {
     assert!(is_well("standby_role:standby standby_behind_ms:900"));
     assert!(is_well("standby_slowest:aa standby_backlog_bytes:1 standby_backlog_max_bytes:10"));
     assert!(is_well("paused_actions:none longest_running_script_ms:30 recent_rollbacks:1"));
+    assert!(is_well("maxdata:100 used_data_fixed:10 used_data_cold:60 cold_failed_writes:3"));
     for trouble in [
         "paused_actions:write",
         "longest_running_script_ms:2500",
         "recent_rollbacks:2",
+        "maxdata:100 used_data_fixed:10 used_data_cold:70",
+        "cold_writes_failing:1",
         "info_hangs:1",
         "log_health:files_deleted",
         "missing_file:images/1.img",
@@ -286,4 +289,10 @@ fn a_former_master_that_is_cut_off_is_not_believed_about_replicas_and_waits() {
 fn no_takeover_is_announced_for_a_replica_without_new_connections() {
     let state = states(None, Some("in_sync:1 slow_writes_cause:new_connections")).1;
     assert_eq!(state, "master gone: MAY NOT TAKE OVER");
+}
+
+#[test]
+fn cold_files_count_as_used_disk_space() {
+    let own = fields("log_bytes:1 aof_base_size:20 cold_file_bytes:300");
+    assert_eq!(stats(&own).disk_used_bytes, 321);
 }
