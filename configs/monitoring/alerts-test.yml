@@ -231,6 +231,53 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: []
+  - name: data near maxdata
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_data_used_bytes{job="holdfast", instance="a"}', values: 85x99}
+      - {series: 'holdfast_data_max_bytes{job="holdfast", instance="a"}', values: 100x99}
+      - {series: 'holdfast_memory_evicts{job="holdfast", instance="a"}', values: 0x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastDataNearlyFull"}', value: 1}]
+  - name: a cache near maxdata
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_data_used_bytes{job="holdfast", instance="a"}', values: 85x99}
+      - {series: 'holdfast_data_max_bytes{job="holdfast", instance="a"}', values: 100x99}
+      - {series: 'holdfast_memory_evicts{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
+  - name: no maxdata
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_data_used_bytes{job="holdfast", instance="a"}', values: 85x99}
+      - {series: 'holdfast_data_max_bytes{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'holdfast_memory_evicts{job="holdfast", instance="a"}', values: 0x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
+  - name: cold writes fail
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_cold_writes_failing{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastColdWritesFail"}', value: 1}]
+  - name: cold writes fail on a full disk
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_cold_writes_failing{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_log_health{job="holdfast", instance="a", state="disk_full"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastDiskFull"}', value: 1}]
   - name: clients
     interval: 5s
     input_series:

@@ -132,6 +132,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory"
           runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastmemorynearlyfull
+      - alert: HoldfastDataNearlyFull
+        expr: |
+          holdfast_data_used_bytes / (holdfast_data_max_bytes > 0) > 0.8
+          and holdfast_memory_evicts == 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxdata"
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastdatanearlyfull
+      - alert: HoldfastColdWritesFail
+        expr: |
+          holdfast_cold_writes_failing == 1
+          unless on (job, instance) ALERTS{alertname=~"Holdfast(DiskFull|DiskFailed)"}
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot move data to its disk, so its memory is filling up"
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastcoldwritesfail
       - alert: HoldfastMemoryLimitTooLow
         expr: holdfast_memory_limit_too_low == 1
         for: 5m

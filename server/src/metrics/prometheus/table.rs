@@ -120,6 +120,17 @@ const ROWS: &[(&str, &str, &str)] = &[
     ("scrub_damage_unrepaired", "holdfast_damage_unrepaired", "Damage that could not be repaired"),
     ("memory_limit", "holdfast_memory_limit_bytes", "The memory limit of the process; 0 means no limit"),
     ("memory_limit_too_low", "holdfast_memory_limit_too_low", "Whether maxmemory is unset, or too close to the process's memory limit"),
+    ("maxdata", "holdfast_data_max_bytes", "maxdata; 0 means that it is not set"),
+    ("used_data", "holdfast_data_used_bytes", "Data in memory and on disk, which count for maxdata"),
+    ("used_data_fixed", "holdfast_data_fixed_bytes", "Data in memory, which cannot be moved to the disk"),
+    ("used_data_cold", "holdfast_data_cold_bytes", "Data in cold files"),
+    ("cold_files", "holdfast_cold_files", "Open cold files"),
+    ("cold_file_bytes", "holdfast_cold_file_bytes", "Size of the cold files, including deleted data"),
+    ("cold_written_bytes", "holdfast_cold_written_bytes_total", "Bytes that were written to cold files"),
+    ("cold_failed_writes", "holdfast_cold_failed_writes_total", "Writes to cold files that have failed"),
+    ("cold_writes_failing", "holdfast_cold_writes_failing", "Whether writes to cold files are failing now"),
+    ("cold_reads", "holdfast_cold_reads_total", "Reads from cold files"),
+    ("cold_read_usec", "holdfast_cold_read_seconds_total", "Time spent waiting for reads from cold files"),
     ("disk_free_bytes", "holdfast_disk_free_bytes", "Free space on the log's disk"),
     ("checkpoint_needs_bytes", "holdfast_checkpoint_needs_bytes", "Space that the next checkpoint may need"),
 ];
@@ -127,10 +138,11 @@ const ROWS: &[(&str, &str, &str)] = &[
 /// Adds a metric for each of these fields that the node has.
 pub fn add(all: &mut Families, fields: &Fields) {
     for &(field, name, help) in ROWS {
+        let is_in_us = field.ends_with("_us") || field.ends_with("_usec");
         let value = match fields.get(field).map(|text| (text.as_str(), text.parse::<f64>())) {
             Some(("ok", _)) => 1.0,
             Some(("err", _)) => 0.0,
-            Some((_, Ok(microseconds))) if field.ends_with("_us") => microseconds / 1e6,
+            Some((_, Ok(microseconds))) if is_in_us => microseconds / 1e6,
             Some((_, Ok(number))) => number,
             _ => continue,
         };
