@@ -381,7 +381,8 @@ impl Keyspace {
         let Some(entry) = self.keys.find_mut(hash, |entry| entry.key() == key) else { return false };
         let counts =
             |entry: &Entry| (entry.memory_bytes(), entry.expires_at_ms(), entry.next_field_expiry_ms());
-        let (before, cold_before) = (counts(entry), entry.cold_bytes());
+        let before = counts(entry);
+        let cold_before = if self.extras.is_some() { entry.cold_bytes() } else { 0 };
         change(entry);
         let after = counts(entry);
         // No caller makes a value cold.
