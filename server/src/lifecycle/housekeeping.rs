@@ -45,8 +45,8 @@ const SCRUB_PAUSE_MS: u64 = 10_000;
 const SCRUB_PASS_BYTES: u64 = 10 << 30;
 
 /// Deletes expired keys slot by slot, for a limited share of the time. Runs on a thread of its own,
-/// which also defragments memory, tends cold data, builds indexes, and polls for changes that other nodes have made to the ACL
-/// users.
+/// which also defragments memory, tends cold data, builds indexes, and polls for changes that other nodes
+/// have made to the ACL users.
 pub async fn expire_keys(node: Arc<Node>) {
     let mut scratch = Scratch::default();
     let mut last = SlotId::default();

@@ -37,7 +37,8 @@ impl Node {
         if is_over_maxdata { CommandError::OverMaxdata } else { CommandError::Oom }
     }
 
-    /// What counts towards `maxdata`, in bytes. It is the memory that the node would use if nothing were cold.
+    /// What counts towards `maxdata`, in bytes. It is the memory that the node would use if nothing were
+    /// cold.
     pub fn all_data_bytes(&self) -> u64 {
         self.all_memory_bytes() + cold::store().data_bytes()
     }

@@ -1,4 +1,5 @@
-//! `maxdata`: the middle of a large list is on disk, and clients notice nothing. `large_keys` tests the tools.
+//! `maxdata`: the middle of a large list is on disk, and clients notice nothing. `large_keys` tests the
+//! tools.
 
 use std::os::unix::fs::FileExt;
 

@@ -104,8 +104,8 @@ fn wanted(data: &mut LockedSlots<'_>, key: &[u8], query: &mut SortQuery<'_>) -> 
 }
 
 /// Returns all elements if they must be sorted, and otherwise only those that remain after LIMIT, in the
-/// requested order. `owned` holds the elements that cannot be borrowed from the value: the members of a set that
-/// stores its members as integers, or all wanted elements of a list with cold parts.
+/// requested order. `owned` holds the elements that cannot be borrowed from the value: the members of a set
+/// that stores its members as integers, or all wanted elements of a list with cold parts.
 fn elements_of<'d>(
     value: ValueRef<'d>,
     owned: &'d [Vec<u8>],

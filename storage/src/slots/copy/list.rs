@@ -83,7 +83,8 @@ impl ListWalk {
             }
         };
         // In the worst case each element is in a node of its own, so share one node for each element. A pop
-        // also warms the next cold nodes. The copy must share them before that, or it would keep their memory.
+        // also warms the next cold nodes. The copy must share them before that, or it would keep their
+        // memory.
         let nodes = if list.cold_bytes() > 0 { elements.saturating_add(NODES_PER_STEP) } else { elements };
         self.share(list, if is_at_ends { nodes } else { usize::MAX });
         self.changed_bytes += elements.min(list.len()) * list.memory_bytes().div_ceil(list.len().max(1));

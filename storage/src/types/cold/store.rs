@@ -148,8 +148,8 @@ impl ColdStore {
         self.paused_until_ms.store(clock::monotonic_ms() + ms, Relaxed);
     }
 
-    /// Writes `bytes` to a cold file. Returns `None` if that has failed, so the data must stay in memory. They
-    /// then count towards `maxmemory`, at which a master refuses further growth.
+    /// Writes `bytes` to a cold file. Returns `None` if that has failed, so the data must stay in memory.
+    /// They then count towards `maxmemory`, at which a master refuses further growth.
     pub(crate) fn write(&'static self, bytes: &[u8]) -> Option<Place> {
         let written = self.file_for(bytes.len() as u64).and_then(|file| file.append(bytes));
         let state = self.state.lock();

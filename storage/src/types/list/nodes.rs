@@ -290,7 +290,8 @@ impl Nodes {
             self.split_at(node, place);
             (node, place) = (node + 1, 0);
         }
-        // If the node is still full, the insertion point is in front of it, and the element gets its own node.
+        // If the node is still full, the insertion point is in front of it, and the element gets its own
+        // node.
         if is_full(self.nodes[node].packed(), item) {
             self.nodes.insert(node, Node::of(Packed::empty()));
         }
