@@ -27,6 +27,7 @@ pub fn check_memory(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
 ///
 /// # Errors
 /// OOM when these bytes would take the node above its memory margin, or the machine does not have them.
+/// This error rolls back a transaction or script, whose next command may delete what was not read.
 #[inline]
 pub fn check_cold_read(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
     // A buffer that grows is briefly in memory twice.
@@ -37,7 +38,7 @@ pub fn check_cold_read(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
     let text = format!(
         "OOM the command would read {bytes} bytes from disk, which do not fit into memory: read the value in smaller parts"
     );
-    Err(CommandError::text(text))
+    Err(CommandError::OwnLimit(text.into()))
 }
 
 /// Checks that a string of `length` bytes may grow to `end`.

@@ -75,6 +75,16 @@ fn maxdata_is_switched_on_limits_the_data_outlasts_a_start_and_is_switched_off()
 }
 
 #[test]
+fn a_transaction_that_cannot_read_a_list_does_not_delete_it() {
+    let node = Node::temporary(BINARY, &["--maxmemory", "8mb", "--maxdata", "60mb"]);
+    let mut client = node.client();
+    assert_eq!(push(&mut client, 0..4000), None);
+    client.run_all(&["MULTI", "LRANGE jobs 0 -1", "DEL jobs"]);
+    assert_has(&client.say("EXEC"), &["in smaller parts"]);
+    assert_eq!(client.say("LLEN jobs"), "4000");
+}
+
+#[test]
 fn eviction_at_maxdata_removes_no_more_than_it_has_to() {
     let node = Node::temporary(BINARY, &["--maxdata", "20mb", "--maxmemory-policy", "volatile-ttl"]);
     let mut client = node.client();
