@@ -6,6 +6,7 @@ use holdfast_ids::SlotId;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::command_table::{CommandSpec, Flag};
 use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::cold;
 
 use crate::call::Call;
 use crate::config::Config;
@@ -23,6 +24,7 @@ const DATA_TIMES: u64 = 16;
 const COUNTED_FROM_BYTES: usize = 1 << 20;
 /// Even above `maxmemory`, the commands may add `maxmemory / EXCESS_PART` bytes, plus `REQUEST_TIMES` times
 /// the request's size. So a transaction that began with enough memory is nearly never rolled back.
+/// The same applies to `maxdata`.
 const EXCESS_PART: u64 = 16;
 const REQUEST_TIMES: usize = 4;
 
@@ -31,9 +33,16 @@ const REQUEST_TIMES: usize = 4;
 pub struct GroupLimit {
     /// Bytes of the request: all queued commands, or the script's arguments.
     pub request_bytes: usize,
+    /// [`cold::thread_growth_bytes`] when the transaction or script began.
+    cold_growth_before: i64,
 }
 
 impl GroupLimit {
+    /// The limit of a transaction or script that begins now, on this thread.
+    pub fn new(request_bytes: usize) -> Self {
+        Self { request_bytes, cold_growth_before: cold::thread_growth_bytes() }
+    }
+
     /// Checks whether the next command may run, given the uncommitted changes of the earlier ones.
     ///
     /// # Errors
@@ -61,18 +70,23 @@ impl GroupLimit {
         config: &Config,
     ) -> CommandResult {
         let grown_bytes = data.uncommitted_growth_bytes();
+        let cold_growth = cold::thread_growth_bytes() - self.cold_growth_before;
+        let grown_data_bytes = (grown_bytes as u64).saturating_add_signed(cold_growth);
         if let Some(excess) =
             data.uncommitted_record_bytes().checked_sub(RECORD_BYTES_MAX + self.request_bytes)
         {
             let only_adds =
                 config.maxmemory == 0 && grown_bytes > RECORD_BYTES_MAX / 2 && spec.has(Flag::DenyOom);
-            if only_adds || excess as u64 > DATA_TIMES * data.committed_data_bytes() {
+            let committed_bytes = data.committed_data_bytes().saturating_add_signed(-cold_growth);
+            if only_adds || excess as u64 > DATA_TIMES * committed_bytes {
                 let text = "ERR the changes of one transaction or script may take at most 512 MB, unless they move or remove existing data";
                 return Err(CommandError::OwnLimit(text.into()));
             }
         }
-        let allowed = config.maxmemory / EXCESS_PART + (REQUEST_TIMES * self.request_bytes) as u64;
-        if spec.has(Flag::DenyOom) && grown_bytes as u64 > allowed && node.is_over_memory(config) {
+        let allowed = |limit: u64| limit / EXCESS_PART + (REQUEST_TIMES * self.request_bytes) as u64;
+        let has_added_much = grown_bytes as u64 > allowed(config.maxmemory)
+            || grown_data_bytes > allowed(config.data_bytes_max());
+        if spec.has(Flag::DenyOom) && has_added_much && node.is_over_memory(config) {
             Err(node.oom_error(config))
         } else {
             Ok(())

@@ -250,7 +250,7 @@ fn run_each<'c>(
     turn: &mut Turn,
 ) -> CommandResult<Next> {
     let config = node.config.snapshot();
-    let limit = GroupLimit { request_bytes: written_bytes(calls) };
+    let limit = GroupLimit::new(written_bytes(calls));
     // Limit the time on a replica: while the transaction holds the slots, the replica can neither apply its
     // master's changes nor become master.
     let timeout_ns = if node.is_replica() { config.replica_lag_max * 1_000_000 / 4 } else { u64::MAX };

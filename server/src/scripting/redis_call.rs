@@ -120,7 +120,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             published_bytes: 0,
             outside_bytes: 0,
             earned: EarnedTime::new(running.ms_max()),
-            limit: GroupLimit { request_bytes: arguments.iter().map(|word| word.len()).sum() },
+            limit: GroupLimit::new(arguments.iter().map(|word| word.len()).sum()),
             protocol: Protocol::Resp2,
             random_state: None,
             reply,

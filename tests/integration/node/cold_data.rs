@@ -85,6 +85,16 @@ fn a_transaction_that_cannot_read_a_list_does_not_delete_it() {
 }
 
 #[test]
+fn a_script_that_pushes_far_beyond_maxdata_is_rolled_back() {
+    let node = Node::temporary(BINARY, &["--maxmemory", "16mb", "--maxdata", "10mb"]);
+    let mut client = node.client();
+    let script = "for i = 1, 300 do redis.call('RPUSH', KEYS[1], string.rep('x', 100000)) end";
+    let reply = client.call(&["EVAL", script, "1", "jobs"]);
+    assert!(matches!(reply, Reply::Error(text) if text.contains("'maxdata'")));
+    assert_eq!(client.say("EXISTS jobs"), "0");
+}
+
+#[test]
 fn eviction_at_maxdata_removes_no_more_than_it_has_to() {
     let node = Node::temporary(BINARY, &["--maxdata", "20mb", "--maxmemory-policy", "volatile-ttl"]);
     let mut client = node.client();

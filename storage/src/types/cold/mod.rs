@@ -17,4 +17,4 @@ mod store;
 pub use counters::Counters;
 pub(crate) use place::Place;
 pub(crate) use store::{ColdShare, Sizes};
-pub use store::{ColdStore, Cooling, store};
+pub use store::{ColdStore, Cooling, store, thread_growth_bytes};

@@ -1,5 +1,6 @@
 //! Decides whether data become cold, and appends them to the cold files.
 
+use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
@@ -240,6 +241,16 @@ impl ColdStore {
     }
 }
 
+thread_local! {
+    static THREAD_GROWTH_BYTES: Cell<i64> = const { Cell::new(0) };
+}
+
+/// By how many bytes this thread has made [`ColdStore::data_bytes`] grow so far. The difference between two
+/// calls is what the commands between them have added, whatever other threads did meanwhile.
+pub fn thread_growth_bytes() -> i64 {
+    THREAD_GROWTH_BYTES.get()
+}
+
 /// One keyspace's share of [`ColdStore::data_bytes`].
 #[derive(Default)]
 pub(crate) struct ColdShare(usize);
@@ -252,6 +263,7 @@ impl ColdShare {
     pub(crate) fn set(&mut self, bytes: usize) {
         if bytes != self.0 {
             store().counters.data_bytes.fetch_add((bytes as u64).wrapping_sub(self.0 as u64), Relaxed);
+            THREAD_GROWTH_BYTES.set(thread_growth_bytes() + bytes as i64 - self.0 as i64);
             self.0 = bytes;
         }
     }
