@@ -2,11 +2,15 @@
 //! that stores its result first collects the result in a compact form, because the command is still reading
 //! its sources and may still be rejected. Each piece of the result is freed as soon as it is stored.
 
+use std::ops::Range;
+
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::mutation::{Bin, DeleteReason, ListEnd, Mutation};
 use holdfast_storage::platform::heap;
 use holdfast_storage::platform::memory::available_memory_bytes;
 use holdfast_storage::slots::{LockedSlots, Refusal};
+use holdfast_storage::types::List;
 use holdfast_storage::types::key_hash::hash_of;
 
 /// A large result is stored in pieces of this many bytes, with one mutation for each piece.
@@ -36,9 +40,29 @@ pub fn check_cold_read(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
         return Ok(());
     }
     let text = format!(
-        "OOM the command would read {bytes} bytes from disk, which do not fit into memory: read the value in smaller parts"
+        "OOM the command would need {bytes} bytes for data from disk, which do not fit into memory: read the value in smaller parts"
     );
     Err(CommandError::OwnLimit(text.into()))
+}
+
+/// Checks that the elements of `list` with these indexes may be added to `reply`. Earlier output counts too,
+/// because a transaction keeps the replies of all its commands in memory until it ends.
+///
+/// # Errors
+/// As [`check_cold_read`].
+#[inline]
+pub(crate) fn check_cold_reply(
+    data: &LockedSlots<'_>,
+    reply: &ReplyWriter<'_>,
+    list: &List,
+    range: Range<usize>,
+) -> CommandResult {
+    /// An element takes about this many bytes more in a reply than in a list.
+    const FRAMING_BYTES: usize = 6;
+    match list.cold_bytes_in(range.clone()) {
+        0 => Ok(()),
+        bytes => check_cold_read(data, reply.position() + bytes + range.len() * FRAMING_BYTES),
+    }
 }
 
 /// Checks that a string of `length` bytes may grow to `end`.

@@ -82,6 +82,10 @@ fn a_transaction_that_cannot_read_a_list_does_not_delete_it() {
     client.run_all(&["MULTI", "LRANGE jobs 0 -1", "DEL jobs"]);
     assert_has(&client.say("EXEC"), &["in smaller parts"]);
     assert_eq!(client.say("LLEN jobs"), "4000");
+    // Each of these ranges fits into memory, but together they do not.
+    client.run_all(&["MULTI"]);
+    client.run_all(&["LRANGE jobs 1000 1499"; 8]);
+    assert_has(&client.say("EXEC"), &["in smaller parts"]);
 }
 
 #[test]
