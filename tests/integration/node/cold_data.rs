@@ -99,6 +99,15 @@ fn a_script_that_pushes_far_beyond_maxdata_is_rolled_back() {
 }
 
 #[test]
+fn lpos_refuses_more_matches_than_fit_into_memory() {
+    let node = Node::temporary(BINARY, &["--maxmemory", "8mb", "--maxdata", "60mb"]);
+    let mut client = node.client();
+    let request = Vec::from_iter(["RPUSH", "jobs"].into_iter().chain(["x"; 10_000]));
+    (0..220).for_each(|_| _ = client.call(&request).integer());
+    assert_has(&client.say("LPOS jobs x COUNT 0"), &["OOM", "in smaller parts"]);
+}
+
+#[test]
 fn eviction_at_maxdata_removes_no_more_than_it_has_to() {
     let node = Node::temporary(BINARY, &["--maxdata", "20mb", "--maxmemory-policy", "volatile-ttl"]);
     let mut client = node.client();

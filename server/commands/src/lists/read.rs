@@ -4,12 +4,12 @@ use holdfast_ids::SlotId;
 use holdfast_protocol::command_table::arguments::{OptionReader, at_least, integer, within};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::Arguments;
-use holdfast_storage::slots::in_flight;
+use holdfast_storage::slots::{LockedSlots, in_flight};
 use holdfast_storage::types::List;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::indexes::{index_from_head, range_from_head};
-use crate::results::check_cold_reply;
+use crate::results::{check_cold_read, check_cold_reply};
 
 /// LLEN key
 pub fn llen(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -96,7 +96,10 @@ pub fn lpos(context: &mut DataContext<'_, '_>) -> CommandResult {
     let key = arguments[1];
     let wanted = arguments[2];
     let options = LposOptions::parse(arguments)?;
-    let matches = data.list(key)?.map_or(Vec::new(), |list| matches(list, wanted, &options));
+    let matches = match data.list(key)? {
+        Some(list) => matches(data, list, wanted, &options)?,
+        None => Vec::new(),
+    };
     match (options.count, matches.first()) {
         (Some(_), _) => {
             reply.array(matches.len());
@@ -108,7 +111,14 @@ pub fn lpos(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-fn matches(list: &List, wanted: &[u8], options: &LposOptions) -> Vec<usize> {
+fn matches(
+    data: &LockedSlots<'_>,
+    list: &List,
+    wanted: &[u8],
+    options: &LposOptions,
+) -> CommandResult<Vec<usize>> {
+    /// A match takes about this many bytes as an index and in the reply together.
+    const MATCH_BYTES: usize = 20;
     let length = list.len();
     let limit = match options.max_length {
         0 => length,
@@ -120,15 +130,23 @@ fn matches(list: &List, wanted: &[u8], options: &LposOptions) -> Vec<usize> {
         Some(count) => usize::try_from(count).unwrap_or(usize::MAX),
     };
     let skipped = usize::try_from(options.rank - 1).unwrap_or(usize::MAX);
+    let mut all = Vec::new();
+    // A cold list can have more matches than fit into memory.
+    let add = |index: usize| {
+        all.push(index);
+        let is_due = all.len().is_power_of_two() && list.cold_bytes() > 0;
+        if is_due { check_cold_read(data, all.len() * MATCH_BYTES) } else { Ok(()) }
+    };
     if options.from_tail {
         let elements = list.iter_rev().take(limit).enumerate();
         let found = elements.filter(|(_, element)| *element == wanted).map(|(index, _)| length - 1 - index);
-        found.skip(skipped).take(count).collect()
+        found.skip(skipped).take(count).try_for_each(add)?;
     } else {
         let elements = list.iter().take(limit).enumerate();
         let found = elements.filter(|(_, element)| *element == wanted).map(|(index, _)| index);
-        found.skip(skipped).take(count).collect()
+        found.skip(skipped).take(count).try_for_each(add)?;
     }
+    Ok(all)
 }
 
 /// HF.INFLIGHT key: the elements that were popped from a list of `at-least-once-keys`, and whose receipt is
