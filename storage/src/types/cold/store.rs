@@ -237,6 +237,8 @@ impl ColdStore {
         } else if file_bytes > live_bytes + live_bytes / 2 + 2 * mean_file_bytes {
             self.retire(|file| 2 * file.live_bytes.load(Relaxed) < file.length.load(Relaxed));
         }
+        // A pass misses a list that is renamed or moved meanwhile. So passes repeat until all data are back.
+        self.needs_pass.fetch_or(!self.is_on() && self.data_bytes() > 0, Relaxed);
         !self.is_paused() && self.needs_pass.swap(false, Relaxed)
     }
 }
@@ -278,6 +280,15 @@ impl Drop for ColdShare {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn without_cooling_passes_repeat_until_nothing_is_cold() {
+        let mut share = ColdShare::default();
+        share.set(100);
+        assert!(store().take_pass() && store().take_pass());
+        share.set(0);
+        assert!(!store().take_pass());
+    }
 
     #[test]
     fn writes_count_as_failing_until_one_succeeds_or_a_pass_has_nothing_to_write() {
