@@ -11,8 +11,9 @@ use super::Node;
 use crate::config::Config;
 use crate::health::report::human_bytes;
 
-/// The disk holds the cold files, the slot snapshots, and during a checkpoint their successors.
-const DISK_PER_MAXDATA: u64 = 3;
+/// The disk holds the cold files, the slot snapshots, during a checkpoint their successors, and the log. If a
+/// checkpoint does not fit, the log fills the disk, and then even pops are refused.
+const DISK_PER_MAXDATA: u64 = 4;
 
 /// Checks that the disk of `directory` is large enough for `maxdata`. It compares the size of the disk and
 /// not its free space, so that a disk that has filled up does not prevent a start.
@@ -60,5 +61,17 @@ impl Node {
         } else {
             check_disk(self.store.directory().root(), new.maxdata)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_disk_must_have_room_for_the_log_beside_three_copies_of_the_data() {
+        let directory = Path::new(".");
+        let size = files::disk_bytes(directory).unwrap();
+        assert!(check_disk(directory, size / 3).is_err() && check_disk(directory, size / 5).is_ok());
     }
 }
