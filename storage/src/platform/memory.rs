@@ -12,8 +12,14 @@ const GROUPS: &str = "/sys/fs/cgroup";
 /// Memory that the machine, or a control group of this process, has left, bytes; `u64::MAX` if the system
 /// does not tell.
 pub fn available_memory_bytes() -> u64 {
-    let groups = own_groups(GROUPS.as_ref(), &read("/proc/self/cgroup".as_ref()), "");
-    groups.iter().filter_map(|group| left_in_group(group)).fold(left_on_machine(), u64::min)
+    let in_groups = left_in_groups(GROUPS.as_ref(), &read("/proc/self/cgroup".as_ref()));
+    in_groups.unwrap_or(u64::MAX).min(left_on_machine())
+}
+
+fn left_in_groups(root: &Path, listed: &str) -> Option<u64> {
+    let v2 = own_groups(root, listed, "").into_iter().filter_map(|group| left_in_group(&group));
+    let v1 = own_groups(root, listed, "memory").into_iter().filter_map(|group| left_in_v1_group(&group));
+    v2.chain(v1).min()
 }
 
 /// The size in bytes to which this process can grow before the kernel kills it, given its current size
@@ -79,6 +85,14 @@ fn left_in_group(group: &Path) -> Option<u64> {
     Some(limit.saturating_sub(used.saturating_sub(cached)))
 }
 
+/// As [`left_in_group`], for cgroup v1. There a group without a limit reports a huge limit.
+fn left_in_v1_group(group: &Path) -> Option<u64> {
+    let limit = number(&read(&group.join("memory.limit_in_bytes"))).filter(|limit| *limit < 1 << 62)?;
+    let used = number(&read(&group.join("memory.usage_in_bytes"))).unwrap_or(0);
+    let cached = field(&read(&group.join("memory.stat")), "total_inactive_file ").unwrap_or(0);
+    Some(limit.saturating_sub(used.saturating_sub(cached)))
+}
+
 /// Memory of the machine at the first call, bytes; 0 if the system does not tell.
 pub fn total_memory_bytes() -> u64 {
     // Read once, because the kernel takes longer to write the file than INFO needs for everything else.
@@ -117,6 +131,20 @@ mod tests {
         assert_eq!(left_in_group(group.path()), None);
         write("memory.max", "1000\n");
         assert_eq!(left_in_group(group.path()), Some(500));
+    }
+
+    #[test]
+    fn a_control_group_of_version_1_limits_the_available_memory_too() {
+        let root = tempfile::tempdir().unwrap();
+        let group = root.path().join("memory/own");
+        std::fs::create_dir_all(&group).unwrap();
+        let write = |name: &str, text: &str| std::fs::write(group.join(name), text).unwrap();
+        write("memory.usage_in_bytes", "700\n");
+        write("memory.stat", "inactive_file 0\ntotal_inactive_file 200\n");
+        write("memory.limit_in_bytes", "9223372036854771712\n");
+        assert_eq!(left_in_groups(root.path(), "4:memory:/own\n0::/"), None);
+        write("memory.limit_in_bytes", "1000\n");
+        assert_eq!(left_in_groups(root.path(), "4:memory:/own\n0::/"), Some(500));
     }
 
     #[test]
