@@ -81,7 +81,7 @@ fn field(text: &str, name: &str) -> Option<u64> {
 fn left_in_group(group: &Path) -> Option<u64> {
     let limit = number(&read(&group.join("memory.max")))?;
     let used = number(&read(&group.join("memory.current"))).unwrap_or(0);
-    let cached = field(&read(&group.join("memory.stat")), "inactive_file ").unwrap_or(0);
+    let cached = cached_bytes(group, ["inactive_file ", "active_file "]);
     Some(limit.saturating_sub(used.saturating_sub(cached)))
 }
 
@@ -89,8 +89,15 @@ fn left_in_group(group: &Path) -> Option<u64> {
 fn left_in_v1_group(group: &Path) -> Option<u64> {
     let limit = number(&read(&group.join("memory.limit_in_bytes"))).filter(|limit| *limit < 1 << 62)?;
     let used = number(&read(&group.join("memory.usage_in_bytes"))).unwrap_or(0);
-    let cached = field(&read(&group.join("memory.stat")), "total_inactive_file ").unwrap_or(0);
+    let cached = cached_bytes(group, ["total_inactive_file ", "total_active_file "]);
     Some(limit.saturating_sub(used.saturating_sub(cached)))
+}
+
+/// The size of a group's page cache, from these fields of its statistics. The active pages count too, because
+/// the kernel drops them before it kills a process, and cold files can fill the whole group with such pages.
+fn cached_bytes(group: &Path, fields: [&str; 2]) -> u64 {
+    let statistics = read(&group.join("memory.stat"));
+    fields.into_iter().filter_map(|name| field(&statistics, name)).sum()
 }
 
 /// Memory of the machine at the first call, bytes; 0 if the system does not tell.
@@ -126,7 +133,7 @@ mod tests {
         let group = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| std::fs::write(group.path().join(name), text).unwrap();
         write("memory.current", "700\n");
-        write("memory.stat", "anon 500\ninactive_file 200\n");
+        write("memory.stat", "anon 500\ninactive_file 50\nactive_file 150\n");
         write("memory.max", "max\n");
         assert_eq!(left_in_group(group.path()), None);
         write("memory.max", "1000\n");
@@ -140,7 +147,7 @@ mod tests {
         std::fs::create_dir_all(&group).unwrap();
         let write = |name: &str, text: &str| std::fs::write(group.join(name), text).unwrap();
         write("memory.usage_in_bytes", "700\n");
-        write("memory.stat", "inactive_file 0\ntotal_inactive_file 200\n");
+        write("memory.stat", "inactive_file 0\ntotal_inactive_file 50\ntotal_active_file 150\n");
         write("memory.limit_in_bytes", "9223372036854771712\n");
         assert_eq!(left_in_groups(root.path(), "4:memory:/own\n0::/"), None);
         write("memory.limit_in_bytes", "1000\n");
