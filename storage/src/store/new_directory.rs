@@ -64,11 +64,17 @@ impl NewDirectory {
         value: ValueRef<'_>,
         expiry_ms: Option<u64>,
     ) -> Result<(), AppendError> {
-        self.make_room(slot)?;
         let expiry = expiry_ms.map_or(Expiry::Clear, Expiry::At);
         let record_size = self.store.log.record_size();
-        split_value(key, value, expiry, record_size, &mut |mutation| self.push(database, mutation));
-        Ok(())
+        // Write the parts of a value as they come, because a list may be larger than memory. They need not be
+        // in one group of records, because no node starts from an unfinished directory.
+        let mut added = Ok(());
+        split_value(key, value, expiry, record_size, &mut |mutation| {
+            if added.is_ok() {
+                added = self.make_room(slot).map(|()| self.push(database, mutation));
+            }
+        });
+        added
     }
 
     /// Makes the fencing tokens of all slots greater than `value`.
@@ -129,5 +135,27 @@ impl NewDirectory {
         self.store.use_format_level(self.level)?;
         self.store.log.close()?;
         Ok(self.store.directory.mark_stopped()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutation::ListEnd;
+    use crate::types::{List, digest};
+
+    #[test]
+    fn a_long_list_is_written_without_holding_its_records() {
+        let (temp, mut list) = (tempfile::tempdir().unwrap(), List::default());
+        (0..2000).for_each(|number| list.push(ListEnd::Right, &[number as u8; 5000]));
+        let (slot, database) = (SlotId::from_key(b"jobs"), DatabaseId(3));
+        let mut directory = NewDirectory::create(temp.path()).unwrap();
+        directory.add(slot, database, b"jobs", ValueRef::List(&list), None).unwrap();
+        assert!(directory.open.1 < 2 << 20);
+        directory.finish().unwrap();
+        let (store, _) = Store::open(temp.path(), StoreConfig::default()).unwrap();
+        let found =
+            store.slots().with(slot, |it| it.keyspace(database).peek(b"jobs", 0).map(digest::of_value));
+        assert_eq!(found, Some(digest::of_value(ValueRef::List(&list))));
     }
 }
