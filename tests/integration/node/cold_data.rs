@@ -108,6 +108,20 @@ fn lpos_refuses_more_matches_than_fit_into_memory() {
 }
 
 #[test]
+fn a_restored_directory_uses_cold_files_although_maxdata_is_not_restored() {
+    let (node, temp) = (Node::temporary(BINARY, &["--maxdata", "60mb"]), tempfile::tempdir().unwrap());
+    let (root, directory) = (temp.path().display(), temp.path().join("restored"));
+    assert_eq!(push(&mut node.client(), 0..1000), None);
+    tool(&format!("backup file://{root}/backup --node {}", node.address())).unwrap();
+    tool(&format!("restore --archive file://{root}/backup --dir {}", directory.display())).unwrap();
+    let mut restored = Node::new(BINARY, &directory, &["--maxmemory", "8mb"]);
+    restored.start();
+    let mut client = restored.client();
+    assert!(client.info::<u64>("used_data_cold") > 9 * MB);
+    pop(&mut client, 0..1000);
+}
+
+#[test]
 fn eviction_at_maxdata_removes_no_more_than_it_has_to() {
     let node = Node::temporary(BINARY, &["--maxdata", "20mb", "--maxmemory-policy", "volatile-ttl"]);
     let mut client = node.client();

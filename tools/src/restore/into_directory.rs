@@ -13,7 +13,7 @@ use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_net::wire::password_file;
 use holdfast_server::acl::DEFAULT;
 use holdfast_server::acl::lines::STORED_KEY;
-use holdfast_storage::data_dir::{DataDir, DataDirError};
+use holdfast_storage::data_dir::{DataDir, DataDirError, cold_marker};
 use holdfast_storage::platform::files::sync_directory;
 use holdfast_storage::store::NewDirectory;
 use holdfast_storage::types::{StringRef, ValueRef};
@@ -86,11 +86,14 @@ fn write(reading: &Reading, root: &Path, raises_tokens: bool, setup: Option<&Set
     let mut sets = BTreeSet::new();
     let mut locks = 0;
     let mut databases = 0;
+    let had_maxdata = |setup: &Setup| setup.config.iter().any(|line| line.starts_with("maxdata "));
+    let mut needs_cold_files = setup.is_some_and(had_maxdata);
     let extras = reading.for_each_key(&mut |key| {
         if is_lock(key.value, key.expiry_ms) {
             locks += 1;
             return Ok(());
         }
+        needs_cold_files |= matches!(key.value, ValueRef::List(list) if list.cold_bytes() > 0);
         if key.database.is_selectable() {
             (keys, databases) = (keys + 1, databases.max(key.database.0 + 1));
         }
@@ -126,6 +129,9 @@ fn write(reading: &Reading, root: &Path, raises_tokens: bool, setup: Option<&Set
         }
         password_file::save(root, record.into()).context("cannot save the node's record of its passwords")?;
     }
+    // The configuration is not restored. Without the marker, the first start would use no cold files.
+    cold_marker::set(root, needs_cold_files)
+        .context("cannot record that the data may not fit into memory")?;
     print_locks(locks);
     if raises_tokens {
         directory.raise_tokens(extras.token)?;
