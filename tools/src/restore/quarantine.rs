@@ -450,6 +450,7 @@ impl Quarantine {
             let all = self.queues.0.entry((database, key)).or_default();
             all.unsent.append(&mut queue.unsent);
             all.older.extend(queue.older);
+            all.more_older = all.more_older.max(queue.more_older);
         }
         Ok(())
     }

@@ -14,6 +14,10 @@ use crate::print::{counted, print_line, quoted};
 
 /// Elements that one request reads.
 const PAGE: usize = 1000;
+/// About this many bytes of a list's older jobs are kept in memory, besides those that equal an unsent job.
+const OLDER_BYTES_MAX: usize = 8 << 20;
+/// Approximate memory of a job in a hash table, in addition to the job's contents.
+const ENTRY_BYTES: usize = 64;
 
 /// A job, and the end of the list at which it was pushed.
 pub(super) type Job = (ListEnd, Vec<u8>);
@@ -25,13 +29,27 @@ pub(super) struct Queue {
     pub unsent: Vec<Job>,
     /// For each job that was in the list before the quarantined writes, how many times it occurred.
     pub older: HashMap<Vec<u8>, usize>,
+    /// The number of older jobs that are left out of `older`, because the list may be larger than memory.
+    /// None of them equals an unsent job of the same quarantine.
+    pub more_older: usize,
 }
 
 impl Queue {
     /// Drops the jobs that are not among `elements`, the current contents of the list.
     pub fn keep_only<'e>(&mut self, elements: impl Iterator<Item = std::borrow::Cow<'e, [u8]>>) {
-        let mut left = HashMap::new();
-        elements.for_each(|element| *left.entry(element.into_owned()).or_default() += 1);
+        let mut left: HashMap<Vec<u8>, usize> = self.unsent.iter().map(|(_, job)| (job.clone(), 0)).collect();
+        let mut kept_bytes = 0;
+        for element in elements {
+            if let Some(count) = left.get_mut(&element[..]) {
+                *count += 1;
+            } else if kept_bytes < OLDER_BYTES_MAX {
+                kept_bytes += element.len() + ENTRY_BYTES;
+                left.insert(element.into_owned(), 1);
+            } else {
+                self.more_older += 1;
+            }
+        }
+        left.retain(|_, count| *count > 0);
         self.unsent.retain(|(_, job)| take(&mut left, job));
         self.older = left;
     }
@@ -65,7 +83,7 @@ impl Queues {
     /// job is already waiting in the live queue.
     pub fn add_to(&self, servers: &Servers, adds_equal: bool, is_dry: bool) -> Result<()> {
         let mut target = Target::new(servers);
-        for ((database, name), Queue { unsent, older }) in &self.0 {
+        for ((database, name), Queue { unsent, older, more_older }) in &self.0 {
             let target = target.database(database.0.into());
             let mut waiting = HashMap::from_iter(unsent.iter().map(|(_, job)| (job.clone(), 0)));
             for first in (0..).step_by(PAGE) {
@@ -98,7 +116,7 @@ impl Queues {
                      has already added"
                 ));
             }
-            if let older @ 1.. = older.values().sum::<usize>() {
+            if let older @ 1.. = older.values().sum::<usize>() + more_older {
                 let older = counted(older as u64, "job");
                 print_line(format!(
                     "  left out: {older} from before the quarantined writes. --replace restores the whole list"
@@ -106,5 +124,23 @@ impl Queues {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::borrow::Cow;
+
+    use super::*;
+
+    #[test]
+    fn the_older_jobs_of_a_long_list_are_only_counted() {
+        let job = |number: u32| format!("{number:010000}").into_bytes();
+        let unsent = [1999, 5000].map(|number| (ListEnd::Right, job(number))).to_vec();
+        let mut queue = Queue { unsent, ..Queue::default() };
+        queue.keep_only((0..2000).chain([1999]).map(|number| Cow::Owned(job(number))));
+        assert!(queue.unsent == [(ListEnd::Right, job(1999))]);
+        assert!(queue.older.len() < 1000 && queue.older[&job(1999)] == 1);
+        assert_eq!(queue.older.values().sum::<usize>() + queue.more_older, 2000);
     }
 }
