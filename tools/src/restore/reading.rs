@@ -21,6 +21,7 @@ use holdfast_storage::platform::memory::available_memory_bytes;
 use holdfast_storage::slots::Slot;
 use holdfast_storage::slots::in_flight::{self, Returning};
 use holdfast_storage::types::ValueRef;
+use holdfast_storage::types::cold::{self, Cooling};
 
 use crate::archives::key_of;
 use crate::progress::new_bar;
@@ -39,6 +40,13 @@ pub(super) struct Memory {
 impl Memory {
     pub(super) fn bytes(&self) -> u64 {
         self.memory.unwrap_or_else(|| available_memory_bytes() / 2)
+    }
+
+    /// Makes long lists move to cold files at this limit, because a single slot may be larger than the limit.
+    pub(super) fn apply_to_lists(&self) {
+        if let (Some(bytes), Cooling::Above(_)) = (self.memory, cold::store().cooling()) {
+            cold::store().set_cooling(Cooling::Above(bytes));
+        }
     }
 }
 
