@@ -8,7 +8,7 @@ use holdfast_commands::partitioned_set::is_partitioned;
 use holdfast_ids::{Epoch, Lsn, SLOT_COUNT, ShardId, SlotId};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::Protocol;
-use holdfast_storage::checkpoint::slot_snapshot_format::{Compression, SlotSnapshotBuilder};
+use holdfast_storage::checkpoint::slot_snapshot_format::{ChunkHeader, Compression, SlotSnapshotBuilder};
 use holdfast_storage::log::{LogHealth, ReadError};
 use holdfast_storage::platform::files;
 use holdfast_storage::slots::{MigrationPhase, Scratch, Slot};
@@ -306,7 +306,7 @@ fn make_snapshots(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) 
         };
         let Some((token, empty_at_lsn)) = store.slots().with(id, look) else { continue };
         let mut add = |chunks: Vec<u8>| {
-            all_bytes += chunks.len();
+            all_bytes += uncompressed_bytes(&chunks);
             pieces.push(Piece::Image(chunks));
             all_bytes - sent_bytes < ANSWER_BYTES || {
                 sent_bytes = all_bytes;
@@ -324,6 +324,17 @@ fn make_snapshots(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) 
         }
     }
     send(Copied { pieces, done: Some(done), ..Copied::default() });
+}
+
+/// The size of these whole chunks without compression. This size must limit an answer, because the standby
+/// service and the standby hold each answer uncompressed, and several times.
+fn uncompressed_bytes(mut chunks: &[u8]) -> usize {
+    let mut bytes = chunks.len();
+    while let Ok(header) = ChunkHeader::decode(chunks) {
+        bytes += (header.raw_length() - header.stored_length) as usize;
+        chunks = &chunks[header.chunk_length() as usize..];
+    }
+    bytes
 }
 
 /// HF.STANDBY COPY without arguments: replies with the next pieces of the slot snapshots, once all writes

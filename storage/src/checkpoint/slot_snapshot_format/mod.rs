@@ -219,6 +219,11 @@ impl ChunkHeader {
         CHUNK_HEADER_SIZE as u64 + u64::from(self.stored_length)
     }
 
+    /// Bytes of entries in this chunk, before compression.
+    pub fn raw_length(&self) -> u32 {
+        self.raw_length
+    }
+
     /// Bytes of entries in the slot snapshot, up to the end of this chunk.
     pub fn raw_end(&self) -> u64 {
         self.raw_offset + u64::from(self.raw_length)
