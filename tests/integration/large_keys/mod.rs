@@ -34,8 +34,8 @@ fn check_chosen(bench: &mut Bench, kind: &str) {
 }
 
 const SMALL: Size = Size { value_mib: 72, element_bytes: 1000, is_real: false, cold_above_mib: None };
-/// A list that is as large as the whole memory margin.
-const COLD: Size = Size { value_mib: 144, cold_above_mib: Some(8), ..SMALL };
+/// A list that would not fit into the memory margin beside the program and its buffers.
+const COLD: Size = Size { value_mib: 144, cold_above_mib: Some(24), ..SMALL };
 
 #[test]
 fn chosen_commands_and_the_tools_stay_within_the_margin() {

@@ -58,7 +58,7 @@ fn maxdata_is_switched_on_limits_the_data_outlasts_a_start_and_is_switched_off()
         &tool(&format!("config set maxdata 0 --node {}", node.address())).unwrap_err(),
         &["do not fit into memory"],
     );
-    for too_long in ["LRANGE jobs 0 -1", "DUMP jobs", "SORT jobs ALPHA", "LPOP jobs 5000"] {
+    for too_long in ["LRANGE jobs 0 -1", "DUMP jobs", "SORT_RO jobs ALPHA", "LPOP jobs 5000"] {
         assert_has(&client.say(too_long), &["OOM", "in smaller parts"]);
     }
 
@@ -123,13 +123,16 @@ fn a_restored_directory_uses_cold_files_although_maxdata_is_not_restored() {
 
 #[test]
 fn eviction_at_maxdata_removes_no_more_than_it_has_to() {
-    let node = Node::temporary(BINARY, &["--maxdata", "20mb", "--maxmemory-policy", "volatile-ttl"]);
+    let node = Node::temporary(
+        BINARY,
+        &["--maxdata", "20mb", "--maxmemory-policy", "volatile-ttl", "--maxmemory-samples", "64"],
+    );
     let mut client = node.client();
-    client.run_all(&["SET small 1 EX 9000"]);
+    client.run_all(&["SET {old}small 1 EX 9000"]);
     assert_eq!(push(&mut client, 0..1000), None);
     client.run_all(&["RENAME jobs old", "EXPIRE old 5000"]);
     assert_eq!(push(&mut client, 0..1200), None);
-    assert_eq!([client.say("EXISTS old"), client.say("EXISTS small jobs")], ["0", "2"]);
+    assert_eq!([client.say("EXISTS old"), client.say("EXISTS {old}small jobs")], ["0", "2"]);
 }
 
 #[test]
