@@ -46,6 +46,8 @@ pub(super) struct ColdWork {
     has_marker: Option<bool>,
     is_marker_failing: bool,
     has_warned_of_size: bool,
+    /// The value of `maxdata` that was last compared with the size of the disk.
+    checked_maxdata: u64,
 }
 
 impl ColdWork {
@@ -71,6 +73,14 @@ impl ColdWork {
         let (config, store) = (node.config.snapshot(), cold::store());
         if store.cooling() == Cooling::Always {
             return;
+        }
+        // A stored value was checked only by the node that has stored it. Refusing it here would be worse than
+        // a small disk, because all data would then stay in memory.
+        if std::mem::replace(&mut self.checked_maxdata, config.maxdata) != config.maxdata
+            && !config.witness
+            && let Err(why) = maxdata::check_disk(node.store.directory().root(), config.maxdata)
+        {
+            tracing::warn!("{why}");
         }
         // `maxdata` can vanish without the check of CONFIG SET, for example from the configuration file.
         let must_stay_on = config.maxdata == 0 && !node.has_memory_for_cold_data(&config);
