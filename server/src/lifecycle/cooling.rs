@@ -74,8 +74,8 @@ impl ColdWork {
         if store.cooling() == Cooling::Always {
             return;
         }
-        // A stored value was checked only by the node that has stored it. Refusing it here would be worse than
-        // a small disk, because all data would then stay in memory.
+        // A stored value was checked only by the node that has stored it. Refusing it here would be worse
+        // than a small disk, because all data would then stay in memory.
         if std::mem::replace(&mut self.checked_maxdata, config.maxdata) != config.maxdata
             && !config.witness
             && let Err(why) = maxdata::check_disk(node.store.directory().root(), config.maxdata)

@@ -135,7 +135,7 @@ pub(super) fn return_in_flight(slot: &mut Slot) -> Result<()> {
         let elements =
             head.iter_rev().map(|it| (ListEnd::Left, it)).chain(tail.iter().map(|it| (ListEnd::Right, it)));
         for (end, element) in elements.filter(|_| is_list != Some(false)) {
-            let values = SmallList::one(element.into());
+            let values = SmallList::one(element);
             slot.replay_mutation(database, &Mutation::ListPush { key: key[..].into(), end, values })?;
         }
         if let Some(at_ms) = expiry_ms.filter(|_| is_list.is_none()) {

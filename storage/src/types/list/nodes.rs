@@ -471,7 +471,8 @@ impl Nodes {
 
     /// Cools the nodes that `walk` has passed on its way to the node `at`, once it has warmed enough of them.
     fn cool_behind(&mut self, walk: &mut Walk, at: usize) {
-        // Try even if a write has just failed. The walk frees whole files, so a full disk soon has room again.
+        // Try even if a write has just failed. The walk frees whole files, so a full disk soon has room
+        // again.
         if self.warm_bytes() > walk.warm_bytes + STEP_BYTES && cold::store().is_on() {
             self.cool_all(walk.from.min(at).max(1)..(walk.from.max(at) + 1).min(self.nodes.len() - 1));
             *walk = self.begin_walk(at);

@@ -69,7 +69,7 @@ fn compare_with_a_deque(steps: u32) {
         let mut most_nodes = 0;
         for step in 0..if cfg!(miri) { 200 } else { steps } {
             // Grows, then shrinks, then grows.
-            let growing = step / (steps / 3) % 2 == 0;
+            let growing = (step / (steps / 3)).is_multiple_of(2);
             let length = if rng.u8(..40) == 0 { rng.usize(..longest * 3) } else { rng.usize(..longest) };
             let item = vec![b'a' + (step % 26) as u8; length];
             let index = rng.usize(..=model.len());
@@ -104,9 +104,10 @@ fn compare_with_a_deque(steps: u32) {
                     let value = model[index].clone();
                     let equal = Vec::from_iter((0..model.len()).filter(|at| model[*at] == value));
                     let count = equal.len().min(2);
-                    let (end, gone) = match rng.bool() {
-                        true => (ListEnd::Left, &equal[..count]),
-                        false => (ListEnd::Right, &equal[equal.len() - count..]),
+                    let (end, gone) = if rng.bool() {
+                        (ListEnd::Left, &equal[..count])
+                    } else {
+                        (ListEnd::Right, &equal[equal.len() - count..])
                     };
                     assert_eq!(list.remove_equal(end, 2, &value), count);
                     gone.iter().rev().for_each(|at| drop(model.remove(*at)));
