@@ -205,7 +205,7 @@ impl Pair<'_> {
             if let Item::Key(key) = item
                 && let ValueRef::List(list) = key.value.as_ref()
             {
-                found.extend(list.iter().map(number));
+                found.extend(list.iter().map(|element| number(&element)));
             }
         }
         Ok(found)
