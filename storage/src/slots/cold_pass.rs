@@ -63,10 +63,10 @@ mod tests {
     use crate::types::cold::{self, Cooling};
 
     fn change(store: &Store, database: u8, mutation: &Mutation<'_>) {
-        let mut scratch = Scratch::default();
-        let mut data = store.lock(&[SlotId::from_key(b"{q}")], 1, &mut scratch);
+        let (slot, mut scratch) = (SlotId::from_key(b"{q}"), Scratch::default());
+        let mut data = store.lock(&[slot], 1, &mut scratch);
         data.select(DatabaseId(database));
-        data.mutate(mutation).unwrap();
+        data.mutate_in(slot, mutation).unwrap();
         data.commit().unwrap();
     }
 
