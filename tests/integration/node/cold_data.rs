@@ -66,7 +66,8 @@ fn maxdata_is_switched_on_limits_the_data_outlasts_a_start_and_is_switched_off()
     node.kill();
     node.start();
     let mut client = node.client();
-    assert_has(&node.log(), &["cold_bytes=6"]);
+    assert_has(&node.log(), &["cold_bytes="]);
+    assert!(client.info::<u64>("used_data_cold") > 50 * MB);
     pop(&mut client, 0..length - 500);
     assert!(client.info::<u64>("cold_file_bytes") < 15 * MB);
     tool(&format!("config set maxdata 0 --node {}", node.address())).unwrap();
