@@ -104,6 +104,14 @@ fn timed_up_starts_a_cluster_and_starts_it_again_with_its_data() {
         assert!(client.call(&["AUTH", "geheim"]).is_ok());
         assert!(client.call(&["CONFIG", "SET", "requirepass", ""]).is_ok());
     }
+    // The metadata group records the change only after the last CONFIG SET has been answered. Until a node
+    // has received that record, `status` reports that its password differs.
+    for port in first_port..first_port + 6 {
+        let mut client = Client::connect(port).expect("the node answers");
+        wait_for("the record of the passwords", TIMEOUT, || {
+            (client.info::<u8>("passwords_differ") != 0).then(|| format!("node {port} has the old one"))
+        });
+    }
     assert_all_there(&mut connect(&addresses), "up", 0..2000);
     assert_eq!(assert_has_a_secret_of_its_own(Path::new(dir), first_port), secret, "a new secret was made");
     let text = crate::tool::ok_status(&["--port", &port]);
