@@ -16,8 +16,10 @@ use crate::platform::{clock, files, memory};
 /// file by file. But each file needs a file descriptor.
 const FILES_PER_MAXDATA: u64 = 100;
 const FILE_BYTES_MIN: u64 = 4 << 20;
-/// The size of the files if `maxdata` is not known.
-const FILE_BYTES_DEFAULT: u64 = 256 << 20;
+/// While `maxdata` is not known, as during a start, a file takes this fraction of all files together.
+const FILES_PER_TOTAL: u64 = 32;
+/// A tool leaves this many bytes of the disk free.
+const TOOL_FREE_BYTES_MIN: u64 = 256 << 20;
 /// After a write has failed, no other one is tried for this many ms.
 const RETRY_MS: u64 = 200;
 /// A tool looks at its memory at most once in this many ms.
@@ -134,7 +136,7 @@ impl ColdStore {
                 None
             }
             Cooling::Above(_) => {
-                state.cooling = Cooling::On { maxdata: 0, free_bytes_min: FILE_BYTES_DEFAULT };
+                state.cooling = Cooling::On { maxdata: 0, free_bytes_min: TOOL_FREE_BYTES_MIN };
                 Some(USUAL)
             }
             Cooling::Always => Some(Sizes { list_bytes_min: 0, end_bytes: 0, batch_bytes: 1 }),
@@ -179,7 +181,10 @@ impl ColdStore {
     fn file_for(&'static self, bytes: u64) -> io::Result<Arc<ColdFile>> {
         let mut state = self.state.lock();
         let (file_bytes_max, free_bytes_min) = match state.cooling {
-            Cooling::On { maxdata: 0, free_bytes_min } => (FILE_BYTES_DEFAULT, free_bytes_min),
+            Cooling::On { maxdata: 0, free_bytes_min } => {
+                let total_bytes = self.counters.file_bytes.load(Relaxed);
+                ((total_bytes / FILES_PER_TOTAL).max(FILE_BYTES_MIN), free_bytes_min)
+            }
             Cooling::On { maxdata, free_bytes_min } => {
                 ((maxdata / FILES_PER_MAXDATA).max(FILE_BYTES_MIN), free_bytes_min)
             }
