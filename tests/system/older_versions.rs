@@ -10,12 +10,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use holdfast_harness::background_writers::BackgroundWriters;
-use holdfast_harness::client::Reply;
+use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
 use holdfast_harness::ports;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::router::Router;
+use holdfast_test_support::wait::TIMEOUT;
 
 const SUITE: Suite = crate::suite("older_versions");
 /// Small segments, and `appendfsync always`, so that a log is trusted after a reboot. The kept directories
@@ -193,7 +194,7 @@ fn old_and_new_members_forward_to_each_other_and_sessions_survive_elections_afte
     set.restart_all();
     set.form();
     let mut count = 0;
-    let mut increment = |client: &mut holdfast_harness::client::Client| {
+    let mut increment = |client: &mut Client| {
         count += 1;
         assert_eq!(client.call(&["INCR", "counter"]), Reply::Integer(count));
     };
@@ -216,6 +217,47 @@ fn old_and_new_members_forward_to_each_other_and_sessions_survive_elections_afte
     increment(&mut client);
     set.kill9(master);
     increment(&mut client);
+}
+
+#[test]
+fn an_upgraded_replica_set_is_switched_to_maxdata_under_writes() {
+    let mut set = ReplicaSet::stopped(SUITE, "upgrade-to-maxdata", 3, OPTIONS);
+    set.nodes.iter_mut().for_each(|node| node.set_program(&older_program()));
+    set.restart_all();
+    set.form();
+    let job = |number: u64| format!("{number:010000}");
+    let push = |client: &mut Client, number| client.call(&["LPUSH", "jobs", &job(number)]).integer();
+    let (mut client, mut count) = (set.service_client(0), 300);
+    (0..count).for_each(|number| _ = push(&mut client, number));
+    for member in [1, 2, 0] {
+        set.stop(member);
+        set.nodes[member].set_program(&[SUITE.binary, "server"]);
+        set.restart(member);
+        set.wait_until_settled();
+    }
+    let address = set.nodes[0].address().to_string();
+    run(Command::new(SUITE.binary).args(["upgrade", "finish", "--yes", "--node", &address]));
+
+    let master = set.wait_until_settled();
+    let mut client = set.service_client((master + 1) % 3);
+    std::thread::scope(|scope| {
+        let switch = scope.spawn(|| {
+            run(Command::new(SUITE.binary).args(["config", "set", "maxdata", "1gb", "--node", &address]));
+        });
+        set.wait_until("cold data on all members", TIMEOUT, || {
+            push(&mut client, count);
+            count += 1;
+            let cold_bytes = [0, 1, 2].map(|member| set.client(member).info::<u64>("used_data_cold"));
+            let is_done = switch.is_finished() && cold_bytes.iter().all(|bytes| *bytes > 2_500_000);
+            (!is_done).then(|| format!("{cold_bytes:?}"))
+        });
+    });
+    set.kill9(master);
+    let mut client = set.service_client(set.master());
+    for number in 0..count {
+        assert!(client.call(&["RPOP", "jobs"]).text() == job(number), "job {number}");
+    }
+    assert_eq!(client.say("EXISTS jobs"), "0");
 }
 
 #[test]
