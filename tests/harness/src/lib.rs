@@ -18,6 +18,9 @@ pub mod peers;
 pub mod timers;
 /// One node as a real process.
 pub mod process;
+/// A real memory limit for a node.
+#[cfg(feature = "full")]
+pub mod memory_limit;
 /// Receives what a node reports to systemd.
 #[cfg(feature = "full")]
 pub mod supervisor;

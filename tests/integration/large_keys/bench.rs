@@ -1,9 +1,9 @@
 //! A replica set with an archive, most of whose `maxmemory` one value fills, and the demands on it.
 
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::memory_limit::MemoryLimit;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 
@@ -31,33 +31,6 @@ pub struct Size {
 /// The size of a node's keys and values, in memory and on disk.
 fn data_bytes(client: &mut Client) -> u64 {
     client.info::<u64>("used_memory_dataset") + client.info::<u64>("used_data_cold")
-}
-
-/// A cgroup whose process the kernel kills when it needs more memory.
-pub struct MemoryLimit(PathBuf);
-
-impl MemoryLimit {
-    pub fn put_on(node: &mut Node, bytes: u64) -> Self {
-        let is_v1 = Path::new("/sys/fs/cgroup/memory").is_dir();
-        let (root, file) = if is_v1 { ("memory", "memory.limit_in_bytes") } else { ("", "memory.max") };
-        let path = Path::new("/sys/fs/cgroup").join(root).join(format!("holdfast-large-{}", node.port));
-        std::fs::create_dir_all(&path)
-            .and_then(|()| std::fs::write(path.join(file), bytes.to_string()))
-            .unwrap();
-        node.run_within(&[
-            "sh",
-            "-c",
-            &format!("echo $$ > {}/cgroup.procs && exec \"$@\"", path.display()),
-            "sh",
-        ]);
-        Self(path)
-    }
-}
-
-impl Drop for MemoryLimit {
-    fn drop(&mut self) {
-        std::fs::remove_dir(&self.0).ok();
-    }
 }
 
 pub struct Bench {

@@ -1,9 +1,10 @@
 //! A node whose allocator holds nearly twice its data, under a real memory limit.
 
 use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::memory_limit::MemoryLimit;
 use holdfast_harness::process::Node;
 
-use super::bench::{MIB, MemoryLimit};
+use super::bench::MIB;
 
 const MAXMEMORY: u64 = 160 * MIB;
 
