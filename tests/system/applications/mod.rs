@@ -22,6 +22,8 @@ mod replica_set;
 mod soak;
 /// Queues with millions of jobs.
 mod backlog;
+/// A queue that is larger than memory.
+mod cold_backlog;
 /// Client libraries that ask Sentinels for the master.
 mod sentinel_clients;
 
