@@ -187,12 +187,18 @@ fn upgrade_under_load(name: &str, leave: impl Fn(&ClusterUnderTest, usize)) {
     assert_cluster_has(&cluster, &replies);
 }
 
-#[test]
-fn old_and_new_members_forward_to_each_other_and_sessions_survive_elections_after_the_upgrade() {
-    let mut set = ReplicaSet::stopped(SUITE, "upgrade-of-a-set", 3, OPTIONS);
+/// A replica set whose three members run the older program.
+fn older_replica_set(name: &str) -> ReplicaSet {
+    let mut set = ReplicaSet::stopped(SUITE, name, 3, OPTIONS);
     set.nodes.iter_mut().for_each(|node| node.set_program(&older_program()));
     set.restart_all();
     set.form();
+    set
+}
+
+#[test]
+fn old_and_new_members_forward_to_each_other_and_sessions_survive_elections_after_the_upgrade() {
+    let mut set = older_replica_set("upgrade-of-a-set");
     let mut count = 0;
     let mut increment = |client: &mut Client| {
         count += 1;
@@ -221,10 +227,7 @@ fn old_and_new_members_forward_to_each_other_and_sessions_survive_elections_afte
 
 #[test]
 fn an_upgraded_replica_set_is_switched_to_maxdata_under_writes() {
-    let mut set = ReplicaSet::stopped(SUITE, "upgrade-to-maxdata", 3, OPTIONS);
-    set.nodes.iter_mut().for_each(|node| node.set_program(&older_program()));
-    set.restart_all();
-    set.form();
+    let mut set = older_replica_set("upgrade-to-maxdata");
     let job = |number: u64| format!("{number:010000}");
     let push = |client: &mut Client, number| client.call(&["LPUSH", "jobs", &job(number)]).integer();
     let (mut client, mut count) = (set.service_client(0), 300);
