@@ -430,8 +430,9 @@ impl Nodes {
         (middle, warm_bytes)
     }
 
-    /// Cools warm nodes in the middle of the list, beginning with those that are nearest to `end`. Whoever
-    /// makes a list grow calls this. So a start, a full copy or a restore never gets ahead of the disk.
+    /// Moves nodes from the middle of the list to cold files, beginning near `end`. Every method that makes a
+    /// list grow calls this. So a start, a full copy or a restore cannot load data faster than the disk
+    /// takes them.
     #[inline]
     fn cool(&mut self, end: ListEnd) {
         if cold::store().is_on() {
