@@ -1,6 +1,7 @@
 //! Tests with real sockets on free ports of 127.0.0.1.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::cell::Cell;
+use std::sync::Once;
 
 use holdfast_cluster::gossip::message::{Body, Header};
 use holdfast_ids::Epoch;
@@ -32,6 +33,7 @@ struct Node {
 }
 
 async fn node_at(number: u8, secret: &str, port: u16) -> Node {
+    count_warnings();
     let id = NodeId([number; 20]);
     let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -272,8 +274,22 @@ async fn a_node_with_a_new_secret_still_reaches_one_that_has_only_the_old_one() 
     assert!(connect::connect(&one, third.address, FrameKind::Gossip, None).await.is_err());
 }
 
-/// Counts warnings.
-struct Warnings(Arc<AtomicUsize>);
+thread_local! {
+    static WARNINGS: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Counts the warnings of each thread in [`WARNINGS`].
+struct Warnings;
+
+/// Makes [`WARNINGS`] count. This must be called before any test of this module can cause a warning.
+///
+/// A subscriber for one thread would not do. `tracing` asks only once for each line of code whether its
+/// events are wanted, and may ask on another test's thread. If that thread had no subscriber, the line would
+/// stay silent on all threads.
+fn count_warnings() {
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| tracing::subscriber::set_global_default(Warnings).unwrap());
+}
 
 impl tracing::Subscriber for Warnings {
     fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
@@ -285,7 +301,7 @@ impl tracing::Subscriber for Warnings {
     fn record(&self, _: &tracing::span::Id, _: &tracing::span::Record<'_>) {}
     fn record_follows_from(&self, _: &tracing::span::Id, _: &tracing::span::Id) {}
     fn event(&self, _: &tracing::Event<'_>) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        WARNINGS.set(WARNINGS.get() + 1);
     }
     fn enter(&self, _: &tracing::span::Id) {}
     fn exit(&self, _: &tracing::span::Id) {}
@@ -293,8 +309,6 @@ impl tracing::Subscriber for Warnings {
 
 #[tokio::test(flavor = "current_thread")]
 async fn a_wrong_secret_is_logged_once_per_peer_not_per_attempt() {
-    let warnings = Arc::new(AtomicUsize::new(0));
-    let _listening = tracing::subscriber::set_default(Warnings(warnings.clone()));
     let mut two = node(2, "right").await;
     for (claimed, secret, expected) in [(1, "wrong", 1), (3, "", 2), (1, "wrong", 2)] {
         let stranger = Identity::new(NodeId([claimed; 20]), secret);
@@ -302,26 +316,24 @@ async fn a_wrong_secret_is_logged_once_per_peer_not_per_attempt() {
             let refused = connect::connect(&stranger, two.address, FrameKind::Gossip, None).await;
             assert!(matches!(refused, Err(connect::ConnectError::Hello { .. })));
         }
-        wait_until("it is logged", || warnings.load(Ordering::Relaxed) >= expected).await;
+        wait_until("it is logged", || WARNINGS.get() >= expected).await;
         // Wait a little, to check that nothing more is logged.
         platform::sleep_ms(50).await;
-        assert_eq!(warnings.load(Ordering::Relaxed), expected, "node {claimed} with secret {secret:?}");
+        assert_eq!(WARNINGS.get(), expected, "node {claimed} with secret {secret:?}");
     }
     assert!(two.events.try_recv().is_err() && two.links.list().is_empty());
 }
 
 #[tokio::test(flavor = "current_thread")]
 async fn a_node_with_a_wrong_secret_logs_one_warning_however_often_it_dials() {
-    let warnings = Arc::new(AtomicUsize::new(0));
     let two = node(2, "right").await;
     let mut one = node(1, "wrong").await;
-    let _listening = tracing::subscriber::set_default(Warnings(warnings.clone()));
     for _ in 0..10 {
         one.ping(&two, 1);
         platform::sleep_ms(100).await;
     }
-    wait_until("each end has warned", || warnings.load(Ordering::Relaxed) >= 2).await;
-    assert_eq!(warnings.load(Ordering::Relaxed), 2);
+    wait_until("each end has warned", || WARNINGS.get() >= 2).await;
+    assert_eq!(WARNINGS.get(), 2);
     assert!(one.links.list().is_empty());
 }
 
