@@ -45,13 +45,19 @@ pub fn check_cold_read(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
     Err(CommandError::OwnLimit(text.into()))
 }
 
-/// Checks that the elements of `list` with these indexes may be added to `reply`. Earlier output counts too,
-/// because a transaction keeps the replies of all its commands in memory until it ends.
+/// Checks that this many bytes from cold files may be added to `reply`. Earlier output counts too, because a
+/// transaction keeps the replies of all its commands in memory until it ends.
 ///
 /// # Errors
 /// As [`check_cold_read`].
 #[inline]
-pub(crate) fn check_cold_reply(
+pub(crate) fn check_cold_reply(data: &LockedSlots<'_>, reply: &ReplyWriter<'_>, bytes: usize) -> CommandResult {
+    if bytes == 0 { Ok(()) } else { check_cold_read(data, reply.position() + bytes) }
+}
+
+/// As [`check_cold_reply`], for the elements of `list` with these indexes.
+#[inline]
+pub(crate) fn check_cold_elements(
     data: &LockedSlots<'_>,
     reply: &ReplyWriter<'_>,
     list: &List,
@@ -61,7 +67,7 @@ pub(crate) fn check_cold_reply(
     const FRAMING_BYTES: usize = 6;
     match list.cold_bytes_in(range.clone()) {
         0 => Ok(()),
-        bytes => check_cold_read(data, reply.position() + bytes + range.len() * FRAMING_BYTES),
+        bytes => check_cold_reply(data, reply, bytes + range.len() * FRAMING_BYTES),
     }
 }
 

@@ -45,7 +45,7 @@ pub fn read(kind: u8, reader: &mut Reader<'_>) -> Option<Box<Stream>> {
     let mut stream = Box::<Stream>::default();
     for _ in 0..reader.number()? {
         read_node(reader, &mut stream)?;
-        reader.check_room(stream.memory_bytes())?;
+        reader.check_room(stream.memory_bytes() + stream.cold_bytes())?;
     }
     let _entries = reader.number()?;
     let mut counters =

@@ -1,4 +1,4 @@
-//! A pass through all slots that moves data between memory and cold files. A list cools its own middle while
+//! A pass through all slots that moves data between memory and cold files. A list or stream cools its own middle while
 //! it grows, so a pass is needed only after `maxdata` was switched on or off, after the disk was full, and to
 //! empty files of which little is still needed. It changes no contents, so it writes nothing to the log.
 

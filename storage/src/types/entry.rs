@@ -493,6 +493,7 @@ impl Entry {
     pub(crate) fn cold_bytes(&self) -> usize {
         match self.0.view() {
             Kind::Large(block) if let HeaderValue::List(list) = block.header() => list.cold_bytes(),
+            Kind::Large(block) if let HeaderValue::Stream(stream) = block.header() => stream.cold_bytes(),
             Kind::Small(_) | Kind::Large(_) => 0,
         }
     }

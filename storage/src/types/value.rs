@@ -173,7 +173,11 @@ impl ValueRef<'_> {
     /// Bytes of the value that are in cold files. A command that builds a reply from the whole value needs
     /// that much more memory than the value takes.
     pub fn cold_bytes(self) -> usize {
-        if let Self::List(list) = self { list.cold_bytes() } else { 0 }
+        match self {
+            Self::List(list) => list.cold_bytes(),
+            Self::Stream(stream) => stream.cold_bytes(),
+            _ => 0,
+        }
     }
 
     /// The name of the type, as the command TYPE returns it.

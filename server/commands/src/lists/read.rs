@@ -9,7 +9,7 @@ use holdfast_storage::types::List;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::indexes::{index_from_head, range_from_head};
-use crate::results::{check_cold_read, check_cold_reply};
+use crate::results::{check_cold_read, check_cold_elements};
 
 /// LLEN key
 pub fn llen(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -44,7 +44,7 @@ pub fn lrange(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Ok(());
     };
     let range = range_from_head(start, stop, list.len());
-    check_cold_reply(data, reply, list, range.clone())?;
+    check_cold_elements(data, reply, list, range.clone())?;
     reply.array(range.len());
     // `for_each` iterates node by node. A `for` loop would check at each element which part of the list comes
     // next.

@@ -11,7 +11,7 @@ use super::end::end_of;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::indexes::range_from_head;
 use crate::pop_arguments::MultiPop;
-use crate::results::check_cold_reply;
+use crate::results::check_cold_elements;
 
 /// `LPOP key [count]`
 pub fn lpop(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -64,7 +64,7 @@ pub fn pop_into_array(
     let list = data.list(key).ok().flatten().expect("the caller checked that the list exists");
     let count = count.min(list.len() as u64);
     let first = if end == ListEnd::Left { 0 } else { list.len() - count as usize };
-    check_cold_reply(data, reply, list, first..first + count as usize)?;
+    check_cold_elements(data, reply, list, first..first + count as usize)?;
     reply.array(count as usize);
     match end {
         ListEnd::Left => list.iter().take(count as usize).for_each(|element| reply.bulk(&element)),

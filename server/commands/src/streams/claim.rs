@@ -14,6 +14,7 @@ use super::groups::{check_names, no_key_or_group};
 use super::ids::{id, range_start, reply_entry, reply_id};
 use super::read::{create_consumer, note_consumer_seen};
 use crate::context::{CommandResult, DataContext, TypedValues};
+use crate::results::check_cold_reply;
 
 /// The default COUNT of XAUTOCLAIM, which is the maximum number of entries to claim.
 const COUNT: i64 = 100;
@@ -113,6 +114,9 @@ pub fn xclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
     // use clocks of their own.
     let at_ms = at_ms.and_then(|ms| u64::try_from(ms).ok()).filter(|ms| *ms <= now_ms).unwrap_or(now_ms);
     let (stream, group) = group_of(data, key, name)?;
+    if !only_ids {
+        check_cold_reply(data, reply, stream.cold_bytes_of(ids.iter().copied()))?;
+    }
     let moves_on = (last_id > group.last_id()).then(|| group.entries_read());
     let mut claims = Claims::default();
     let start = reply.begin_aggregate();
@@ -189,6 +193,9 @@ pub fn xautoclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
             left -= 1;
         }
         next = pending.next();
+    }
+    if !only_ids {
+        check_cold_reply(data, reply, stream.cold_bytes_of(claims.entries.keys().copied()))?;
     }
     reply.array(3);
     reply_id(reply, next.map_or(StreamId::MIN, |pending| pending.id));

@@ -11,6 +11,7 @@ use super::groups::no_group;
 use super::idempotency::retention_of;
 use super::ids::{reply_entry, reply_id};
 use crate::context::{CommandResult, DataContext, TypedValues};
+use crate::results::check_cold_reply;
 
 /// Default COUNT of XINFO STREAM FULL.
 const FULL_COUNT: usize = 10;
@@ -46,10 +47,12 @@ pub fn xinfo(context: &mut DataContext<'_, '_>) -> CommandResult {
         }
         [how] if is(subcommand, "STREAM") && is(how, "FULL") => full(reply, stream, FULL_COUNT),
         [how, option, count] if is(subcommand, "STREAM") && is(how, "FULL") && is(option, "COUNT") => {
-            match usize::try_from(integer(count)?) {
-                Ok(0) => full(reply, stream, usize::MAX),
-                count => full(reply, stream, count.unwrap_or(FULL_COUNT)),
-            }
+            let count = match usize::try_from(integer(count)?) {
+                Ok(0) => usize::MAX,
+                count => count.unwrap_or(FULL_COUNT),
+            };
+            check_cold_reply(data, reply, stream.cold_bytes_in(StreamId::MIN, StreamId::MAX, count))?;
+            full(reply, stream, count);
         }
         _ => return Err(CommandError::subcommand_syntax(arguments)),
     }

@@ -8,6 +8,7 @@ use holdfast_storage::types::stream::{Counters, StreamId};
 
 use super::ids::{id, range_end, range_start, reply_entry};
 use crate::context::{CommandResult, DataContext, TypedValues};
+use crate::results::check_cold_reply;
 
 /// XLEN key
 pub fn xlen(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -47,8 +48,10 @@ fn range(context: &mut DataContext<'_, '_>, is_down: bool) -> CommandResult {
         reply.null_array();
         return Ok(());
     }
-    let start = reply.begin_aggregate();
     let most = count.unwrap_or(usize::MAX);
+    let cold_bytes = if is_down { stream.cold_bytes_down(from, to, most) } else { stream.cold_bytes_in(from, to, most) };
+    check_cold_reply(data, reply, cold_bytes)?;
+    let start = reply.begin_aggregate();
     let mut found = 0;
     let mut show = |entry| {
         reply_entry(reply, &entry);

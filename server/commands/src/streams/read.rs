@@ -12,7 +12,7 @@ use super::groups::check_names;
 use super::ids::{id, reply_entry, reply_id, reply_id_and_fields};
 use crate::blocking::{AwaitedValue, BlockingCommand, keys_to_check};
 use crate::context::{CommandResult, TypedValues};
-use crate::results::check_memory;
+use crate::results::{check_cold_reply, check_memory};
 
 /// `XREAD [COUNT count] [BLOCK ms] STREAMS key [key …] id [id …]`
 pub static XREAD: BlockingCommand = BlockingCommand {
@@ -204,10 +204,18 @@ fn read(
 ) -> CommandResult<bool> {
     let streams = || request.keys.iter().copied().zip(request.ids.iter().copied());
     let mut wanted = Vec::with_capacity(request.keys.len());
-    for (key, from) in streams().filter(|(key, _)| only.is_none_or(|only| only == *key)) {
-        wanted.push((key, read_from(request, key, data.stream(key)?, from)?));
-    }
     let count = request.count.or(only.map(|_| COUNT_AFTER_WAITING)).unwrap_or(usize::MAX);
+    let mut cold_bytes = 0;
+    for (key, from) in streams().filter(|(key, _)| only.is_none_or(|only| only == *key)) {
+        let stream = data.stream(key)?;
+        let from = read_from(request, key, stream, from)?;
+        if let Some(stream) = stream.filter(|stream| stream.cold_bytes() > 0) {
+            cold_bytes += cold_reply_bytes(request, stream, &from, count);
+        }
+        wanted.push((key, from));
+    }
+    // All streams are checked before any is read, because reading one changes its group.
+    check_cold_reply(data, reply, cold_bytes)?;
     if let Some((group, _)) = request.reader.filter(|_| !request.is_acknowledged) {
         check_pending_fit(data, &wanted, group, count)?;
     }
@@ -238,6 +246,25 @@ fn read(
         reply.end_array(start, found)
     }
     Ok(true)
+}
+
+/// About how many bytes of the reply would come from the cold entries of one stream.
+#[cold]
+fn cold_reply_bytes(request: &Request<'_>, stream: &Stream, from: &ReadFrom, count: usize) -> usize {
+    let after = |last| stream.cold_bytes_in(last, StreamId::MAX, count);
+    let reader = request.reader.and_then(|(group, consumer)| Some((stream.group(group)?, consumer)));
+    match (from, reader) {
+        (ReadFrom::After(last), _) => after(*last),
+        (ReadFrom::New, Some((group, _))) => {
+            let idle = request.min_idle_ms.into_iter().flat_map(|_| group.longest_idle_first());
+            after(group.last_id()) + stream.cold_bytes_of(idle.take(count).map(|pending| pending.id))
+        }
+        (ReadFrom::Pending(last), Some((group, consumer))) => {
+            let pending = group.consumer(consumer).into_iter().flat_map(|it| it.pending_from(*last));
+            stream.cold_bytes_of(pending.take(count))
+        }
+        (ReadFrom::New | ReadFrom::Pending(_), None) => 0,
+    }
 }
 
 /// Refuses to deliver more entries than fit into memory as pending entries. A pending entry may take several

@@ -13,7 +13,13 @@ mod counters;
 mod place;
 /// Decides whether data become cold, and appends them to the files.
 mod store;
+/// Writes many short pieces of data at once.
+mod batch;
+/// What tests of cold data share.
+#[cfg(test)]
+pub(crate) mod testing;
 
+pub(crate) use batch::Batch;
 pub use counters::Counters;
 pub(crate) use place::Place;
 pub(crate) use store::{ColdShare, Sizes};

@@ -1,10 +1,12 @@
 //! A cold file, and a place in it. A file is only appended to, and is closed when its last place is dropped.
 
+use std::cell::RefCell;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Weak};
 
 use super::counters::Counters;
 use crate::platform::{clock, files, random};
@@ -56,22 +58,29 @@ impl ColdFile {
         self.file.as_ref().expect("the file is open until it is dropped")
     }
 
-    /// Appends `bytes`. Several threads may do so at once.
-    pub(super) fn append(self: Arc<Self>, bytes: &[u8]) -> io::Result<Place> {
-        let length = bytes.len() as u64;
-        let offset = self.length.fetch_add(length, Relaxed);
-        for total in [&self.live_bytes, &self.counters.live_bytes, &self.counters.file_bytes] {
-            total.fetch_add(length, Relaxed);
+    /// Appends `bytes` with one write, and divides them into places of these lengths. Several threads may do
+    /// so at once.
+    pub(super) fn append(self: &Arc<Self>, bytes: &[u8], lengths: &[u32]) -> io::Result<Vec<Place>> {
+        let total = bytes.len() as u64;
+        debug_assert_eq!(total, lengths.iter().copied().map(u64::from).sum::<u64>());
+        let offset = self.length.fetch_add(total, Relaxed);
+        for sum in [&self.live_bytes, &self.counters.live_bytes, &self.counters.file_bytes] {
+            sum.fetch_add(total, Relaxed);
         }
-        let place = Place { file: self, offset, length: bytes.len(), crc: crc32fast::hash(bytes) };
-        let file = place.file.file();
-        file.write_all_at(bytes, offset)?;
-        let [start, end] = [offset, offset + length].map(|at| at - at % WRITE_OUT_BYTES);
+        let mut at = 0;
+        let places = Vec::from_iter(lengths.iter().map(|&length| {
+            let start = at;
+            at += length as usize;
+            let crc = crc32fast::hash(&bytes[start..at]);
+            Place { file: self.clone(), offset: offset + start as u64, length, crc }
+        }));
+        self.file().write_all_at(bytes, offset)?;
+        let [start, end] = [offset, offset + total].map(|at| at - at % WRITE_OUT_BYTES);
         if start < end {
-            file.begin_write_out(start, end - start)?;
+            self.file().begin_write_out(start, end - start)?;
         }
-        place.file.counters.written_bytes.fetch_add(length, Relaxed);
-        Ok(place)
+        self.counters.written_bytes.fetch_add(total, Relaxed);
+        Ok(places)
     }
 }
 
@@ -88,11 +97,16 @@ impl Drop for ColdFile {
 pub(crate) struct Place {
     file: Arc<ColdFile>,
     offset: u64,
-    length: usize,
+    length: u32,
     crc: u32,
 }
 
 impl Place {
+    /// The number of bytes.
+    pub(crate) fn len(&self) -> usize {
+        self.length as usize
+    }
+
     /// Reads the bytes.
     ///
     /// # Panics
@@ -101,13 +115,13 @@ impl Place {
     pub(crate) fn read(&self) -> Vec<u8> {
         let ColdFile { counters, last_read, .. } = &*self.file;
         let began_us = clock::monotonic_us();
-        let end = self.offset + self.length as u64;
+        let end = self.offset + u64::from(self.length);
         let is_backwards = last_read.swap(self.offset, Relaxed) == end;
         if is_backwards && self.offset / READ_BACK_BYTES != end / READ_BACK_BYTES {
             let start = self.offset.saturating_sub(2 * READ_BACK_BYTES);
             self.file.file().expect_reads(start, end - start);
         }
-        let mut bytes = vec![0; self.length];
+        let mut bytes = vec![0; self.len()];
         let fault = match self.file.file().read_exact_at(&mut bytes, self.offset) {
             Ok(()) if crc32fast::hash(&bytes) == self.crc => {
                 counters.reads.fetch_add(1, Relaxed);
@@ -122,6 +136,25 @@ impl Place {
         );
     }
 
+    /// As [`Self::read`], but each thread keeps the bytes that it has read last. A command often reads one
+    /// node of a stream several times, and the next command continues in that node.
+    pub(crate) fn read_shared(self: &Arc<Self>) -> Rc<Vec<u8>> {
+        const KEPT_BYTES_MAX: usize = 64 << 10;
+        thread_local! {
+            // The weak reference lets the file be closed, but keeps other places from getting this address.
+            static LAST: RefCell<(Weak<Place>, Rc<Vec<u8>>)> = RefCell::default();
+        }
+        if self.len() > KEPT_BYTES_MAX {
+            return Rc::new(self.read());
+        }
+        LAST.with_borrow_mut(|last| {
+            if last.0.as_ptr() != Arc::as_ptr(self) {
+                *last = (Arc::downgrade(self), Rc::new(self.read()));
+            }
+            last.1.clone()
+        })
+    }
+
     /// Whether the bytes should be moved to another place, so that their file can be closed.
     pub(crate) fn is_retired(&self) -> bool {
         self.file.is_retired.load(Relaxed)
@@ -130,8 +163,8 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.file.live_bytes.fetch_sub(self.length as u64, Relaxed);
-        self.file.counters.live_bytes.fetch_sub(self.length as u64, Relaxed);
+        self.file.live_bytes.fetch_sub(u64::from(self.length), Relaxed);
+        self.file.counters.live_bytes.fetch_sub(u64::from(self.length), Relaxed);
     }
 }
 
@@ -144,7 +177,7 @@ mod tests {
     fn a_damaged_place_is_not_returned() {
         let directory = tempfile::tempdir().unwrap();
         let file = Arc::new(ColdFile::create(directory.path(), Box::leak(Box::default())).unwrap());
-        let place = file.clone().append(b"job").unwrap();
+        let place = file.append(b"job", &[3]).unwrap().remove(0);
         assert_eq!(place.read(), b"job");
         file.file().write_all_at(b"r", 0).unwrap();
         place.read();

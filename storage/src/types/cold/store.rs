@@ -34,7 +34,7 @@ pub enum Cooling {
     /// No more data become cold.
     #[default]
     Off,
-    /// The middle of every large list becomes cold.
+    /// The middle of every large list or stream becomes cold.
     On {
         /// `maxdata`, or 0 if it is not known yet.
         maxdata: u64,
@@ -47,12 +47,12 @@ pub enum Cooling {
     Always,
 }
 
-/// Which parts of a list become cold.
+/// Which parts of a list or stream become cold.
 #[derive(Clone, Copy)]
 pub(crate) struct Sizes {
-    /// A shorter list stays in memory.
-    pub(crate) list_bytes_min: usize,
-    /// This many bytes at each end stay in memory, so that pushes and pops at one end need no disk.
+    /// The nodes of a smaller list or stream stay in memory.
+    pub(crate) large_bytes_min: usize,
+    /// This many bytes at each end stay in memory, so that commands at that end need no disk.
     pub(crate) end_bytes: usize,
     /// Nothing is written until this many bytes can be written together.
     pub(crate) batch_bytes: usize,
@@ -63,7 +63,7 @@ pub(crate) struct Sizes {
 pub struct ColdStore {
     /// Its figures.
     pub counters: Counters,
-    /// Whether `cooling` is not [`Cooling::Off`]. Without `maxdata`, lists read only this flag.
+    /// Whether `cooling` is not [`Cooling::Off`]. Without `maxdata`, commands read only this flag.
     is_on: AtomicBool,
     /// Whether some data may be in memory although they should be cold, or the other way round.
     needs_pass: AtomicBool,
@@ -121,9 +121,9 @@ impl ColdStore {
         self.counters.data_bytes.load(Relaxed)
     }
 
-    /// Returns which parts of a list are to become cold, or `None` if nothing can be written now.
+    /// Returns which data are to become cold, or `None` if nothing can be written now.
     pub(crate) fn sizes(&self) -> Option<Sizes> {
-        const USUAL: Sizes = Sizes { list_bytes_min: 1 << 20, end_bytes: 64 << 10, batch_bytes: 56 << 10 };
+        const USUAL: Sizes = Sizes { large_bytes_min: 1 << 20, end_bytes: 64 << 10, batch_bytes: 56 << 10 };
         if self.is_paused() {
             return None;
         }
@@ -139,7 +139,7 @@ impl ColdStore {
                 state.cooling = Cooling::On { maxdata: 0, free_bytes_min: TOOL_FREE_BYTES_MIN };
                 Some(USUAL)
             }
-            Cooling::Always => Some(Sizes { list_bytes_min: 0, end_bytes: 0, batch_bytes: 1 }),
+            Cooling::Always => Some(Sizes { large_bytes_min: 0, end_bytes: 0, batch_bytes: 1 }),
         }
     }
 
@@ -154,7 +154,12 @@ impl ColdStore {
     /// Writes `bytes` to a cold file. Returns `None` if that has failed, so the data must stay in memory.
     /// They then count towards `maxmemory`, at which a master refuses further growth.
     pub(crate) fn write(&'static self, bytes: &[u8]) -> Option<Place> {
-        let written = self.file_for(bytes.len() as u64).and_then(|file| file.append(bytes));
+        self.write_divided(bytes, &[bytes.len().try_into().ok()?])?.pop()
+    }
+
+    /// As [`Self::write`], and divides the bytes into places of these lengths.
+    pub(super) fn write_divided(&'static self, bytes: &[u8], lengths: &[u32]) -> Option<Vec<Place>> {
+        let written = self.file_for(bytes.len() as u64).and_then(|file| file.append(bytes, lengths));
         let state = self.state.lock();
         let was_failing = self.counters.is_failing.swap(written.is_err(), Relaxed);
         let directory = state.directory.display();

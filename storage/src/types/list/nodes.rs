@@ -406,7 +406,7 @@ impl Nodes {
 
     /// Which parts of this list are to become cold. `None` if no part is, or if nothing can be written now.
     fn sizes(&self) -> Option<Sizes> {
-        cold::store().sizes().filter(|sizes| self.bytes >= sizes.list_bytes_min && self.nodes.len() > 2)
+        cold::store().sizes().filter(|sizes| self.bytes >= sizes.large_bytes_min && self.nodes.len() > 2)
     }
 
     /// The nodes that may be cold, which are all except some warm ones at each end. Also returns the bytes of

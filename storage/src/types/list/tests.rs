@@ -6,9 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::nodes::NODES_PASSED;
 use super::*;
 use crate::platform::files::faults;
+use crate::types::cold::testing::{ON, cool};
 use crate::types::cold::{self, Cooling};
-
-const ON: Cooling = Cooling::On { maxdata: 1, free_bytes_min: 0 };
 
 /// Checks the invariants of the nodes.
 fn check(list: &List) {
@@ -22,14 +21,6 @@ fn check(list: &List) {
     assert!(nodes.iter().all(|node| node.count() > 0));
     assert!(nodes.iter().all(|node| node.place().is_some() || node.count() == node.packed().count()));
     assert!(nodes.iter().all(|node| node.count() == 1 || node.bytes() <= NODE_BYTES_MAX + 8));
-}
-
-/// Makes the cold store of this thread use a new directory.
-fn cool(cooling: Cooling) -> tempfile::TempDir {
-    let directory = tempfile::tempdir().unwrap();
-    cold::store().set_directory(directory.path());
-    cold::store().set_cooling(cooling);
-    directory
 }
 
 fn tend(list: &mut List) {

@@ -8,7 +8,7 @@ use crate::types::limits::{STREAM_NODE_MAX_BYTES, STREAM_NODE_MAX_ENTRIES};
 
 /// Tracks how full a stream's last node is. It counts all entries that were ever added to the node, including
 /// deleted ones.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Fill {
     /// The node's ID.
     base: StreamId,

@@ -199,14 +199,12 @@ impl Stream {
         }
     }
 
-    /// A stream with the same entries, counters, groups and remembered messages.
+    /// A stream with the same entries, counters, groups and remembered messages. It shares the nodes of the
+    /// entries, so nothing is read from cold files.
     pub(crate) fn copy(&self) -> Self {
         let mut copy = Self::default();
         self.items_without_entries(|item| assert!(copy.add_item(item), "the item was just encoded"));
-        for entry in self.range(StreamId::MIN, StreamId::MAX) {
-            let pairs = Vec::from_iter(entry.pairs());
-            copy.entries.add(entry.id, &Vec::from_iter(pairs.iter().map(|(name, value)| (*name, &**value))));
-        }
+        copy.entries = self.entries.clone();
         copy
     }
 

@@ -6,6 +6,7 @@ mod entries;
 mod groups;
 mod id;
 mod idempotency;
+mod warm_node;
 mod node;
 mod values;
 /// A stream as items of the value format.
@@ -21,8 +22,8 @@ pub use id::StreamId;
 pub(crate) use idempotency::Remembered;
 pub use idempotency::{Idempotency, Retention};
 pub(crate) use node::Node;
-pub use node::{Pairs, StreamEntry};
 pub use values::FieldValue;
+pub use warm_node::{Pairs, StreamEntry};
 
 /// The counters of a stream. Removing entries does not reset them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -90,6 +91,37 @@ impl Stream {
     /// The entries from `to` down to `from`, both included.
     pub fn range_down(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
         self.entries.range_down(from, to)
+    }
+
+    /// Bytes of the entries that are in cold files. They are not in [`Self::memory_bytes`].
+    #[inline]
+    pub fn cold_bytes(&self) -> usize {
+        self.entries.cold_bytes()
+    }
+
+    /// About how many bytes the cold ones among the first `count` entries of [`Self::range`] take in a reply.
+    /// Reads nothing from disk.
+    pub fn cold_bytes_in(&self, from: StreamId, to: StreamId, count: usize) -> usize {
+        self.entries.cold_reply_bytes(|| self.entries.nodes_of(from, to), count)
+    }
+
+    /// As [`Self::cold_bytes_in`], for [`Self::range_down`].
+    pub fn cold_bytes_down(&self, from: StreamId, to: StreamId, count: usize) -> usize {
+        self.entries.cold_reply_bytes(|| self.entries.nodes_of(from, to).rev(), count)
+    }
+
+    /// As [`Self::cold_bytes_in`], for the entries with these IDs.
+    pub fn cold_bytes_of(&self, ids: impl Iterator<Item = StreamId>) -> usize {
+        if self.cold_bytes() == 0 {
+            return 0;
+        }
+        let nodes = ids.filter_map(|id| self.entries.node_of(id));
+        nodes.map(|(_, node)| node.cold_reply_bytes() / node.len()).sum()
+    }
+
+    /// See [`Entries::tend`].
+    pub(crate) fn tend(&mut self, from: StreamId) -> Option<StreamId> {
+        self.entries.tend(from)
     }
 
     /// The entry with this ID; `None` when it does not exist.

@@ -1,26 +1,32 @@
 //! A stream's entries, in the order of their IDs. The entries are kept in nodes of up to 100 entries or a few
 //! kilobytes. A tree finds a node by the node's ID, which is the ID of the first entry that was added to the
-//! node. [`super::node`] describes the layout of a node.
+//! node. [`super::warm_node`] describes the layout of a node.
 //!
 //! Nodes are shared with a copy that is being made of the stream. A shared node is copied before it is
 //! changed.
+
+/// Moves nodes between memory and cold files.
+mod cooling;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::fill::Fill;
 use super::id::StreamId;
-use super::node::{Node, StreamEntry};
+use super::node::Node;
+use super::warm_node::{StreamEntry, WarmNode};
 use crate::types::deferred_free::free_later;
 use crate::types::relocation::{Progress, Relocation};
 
 /// The memory overhead of a node in bytes: its entry in the tree, and the reference counts of its `Arc`.
-const PLACE_BYTES: usize = 3 * size_of::<(StreamId, Arc<Node>)>() / 2 + 16;
+const OVERHEAD_BYTES: usize = 3 * size_of::<(StreamId, Arc<Node>)>() / 2 + 16;
 /// Up to this many nodes are removed one by one; more are split off together and passed to [`free_later`].
 const FEW_NODES: usize = 8;
 
 /// The entries of a stream.
-#[derive(Default)]
+///
+/// A clone shares the nodes.
+#[derive(Clone, Default)]
 pub(crate) struct Entries {
     nodes: BTreeMap<StreamId, Arc<Node>>,
     length: usize,
@@ -28,10 +34,12 @@ pub(crate) struct Entries {
     last: StreamId,
     memory: usize,
     fill: Fill,
+    /// `None` until the stream is large enough to have cold nodes.
+    cold: Option<Box<cooling::ColdNodes>>,
 }
 
 fn memory_of(node: &Node) -> usize {
-    PLACE_BYTES + node.memory_bytes()
+    OVERHEAD_BYTES + node.memory_bytes()
 }
 
 impl Entries {
@@ -76,14 +84,15 @@ impl Entries {
         if !has_room {
             self.shrink_last_node();
             self.fill = Fill::new(id, pairs);
-            let node = Node::for_fields(pairs);
+            let node = Node::Warm(WarmNode::for_fields(pairs));
             self.memory += memory_of(&node);
             self.nodes.insert(id, Arc::new(node));
+            self.cool_before_last();
         }
         let mut last = self.nodes.last_entry().expect("there is one now");
         self.memory -= memory_of(last.get());
         let node = Arc::make_mut(last.get_mut());
-        let has_own_names = node.add(expected, id, pairs);
+        let has_own_names = node.warm().add(expected, id, pairs);
         self.fill.add(id, pairs, has_own_names);
         self.memory += memory_of(node);
         self.length += 1;
@@ -131,7 +140,7 @@ impl Entries {
     }
 
     /// The nodes that can have entries from `from` to `to`.
-    fn nodes_of(&self, from: StreamId, to: StreamId) -> impl DoubleEndedIterator<Item = (StreamId, &Node)> {
+    pub(super) fn nodes_of(&self, from: StreamId, to: StreamId) -> impl DoubleEndedIterator<Item = (StreamId, &Node)> {
         let first = self.node_of(from).map_or(from, |(base, _)| base);
         let nodes = (from <= to).then(|| self.nodes.range(first..=to));
         nodes.into_iter().flatten().map(|(base, node)| (*base, &**node))
@@ -156,18 +165,22 @@ impl Entries {
 
     /// Removes the entry; `false` when it did not exist.
     pub(crate) fn remove(&mut self, id: StreamId) -> bool {
-        let Some((&base, node)) = self.nodes.range_mut(..=id).next_back() else { return false };
+        let Some((base, node)) = self.node_of(id) else { return false };
         let found = node.entries(base).enumerate().find(|(_, entry)| entry.id >= id);
         let Some(index) = found.filter(|(_, entry)| entry.id == id).map(|(index, _)| index) else {
             return false;
         };
-        self.memory -= memory_of(node);
         if node.len() == 1 {
-            self.nodes.remove(&base);
+            let node = self.nodes.remove(&base).expect("the node was just found");
+            self.memory -= memory_of(&node);
+            self.count_cold(node.cold_bytes(), 0);
+            self.warm_first();
         } else {
-            let node = Arc::make_mut(node);
-            node.remove(base, index..index + 1);
-            self.memory += memory_of(node);
+            let was_cold = node.place().is_some();
+            self.change(base, |node| node.warm().remove(base, index..index + 1));
+            if was_cold {
+                self.cool_later(base);
+            }
         }
         self.length -= 1;
         if id == self.last {
@@ -182,14 +195,16 @@ impl Entries {
     pub(crate) fn trim_front(&mut self, count: usize) {
         let mut left = count;
         let mut whole = 0;
-        let mut bytes = 0;
+        let (mut bytes, mut cold_bytes) = (0, 0);
         for node in self.nodes.values() {
             let Some(after) = left.checked_sub(node.len()) else { break };
             left = after;
             whole += 1;
             bytes += memory_of(node);
+            cold_bytes += node.cold_bytes();
         }
         self.memory -= bytes;
+        self.count_cold(cold_bytes, 0);
         self.length -= count;
         if whole <= FEW_NODES {
             (0..whole).for_each(|_| drop(self.nodes.pop_first()));
@@ -201,15 +216,22 @@ impl Entries {
         if self.length == 0 {
             self.last = StreamId::MIN;
         }
+        self.warm_first();
         if left > 0
-            && let Some(mut first) = self.nodes.first_entry()
+            && let Some(&base) = self.nodes.keys().next()
         {
-            let base = *first.key();
-            self.memory -= memory_of(first.get());
-            let node = Arc::make_mut(first.get_mut());
-            node.remove(base, 0..left);
-            self.memory += memory_of(node);
+            self.change(base, |node| node.warm().remove(base, 0..left));
         }
+    }
+
+    /// Changes the node with this ID, which must exist.
+    fn change(&mut self, base: StreamId, change: impl FnOnce(&mut Node)) {
+        let node = self.nodes.get_mut(&base).expect("the caller has found the node");
+        let (memory_before, cold_before) = (memory_of(node), node.cold_bytes());
+        change(Arc::make_mut(node));
+        self.memory = self.memory + memory_of(node) - memory_before;
+        let cold_after = node.cold_bytes();
+        self.count_cold(cold_before, cold_after);
     }
 
     /// Number of entries with a lower ID.
@@ -224,10 +246,15 @@ impl Entries {
     /// total does not exceed `most`.
     pub(crate) fn count_in_whole_nodes(&self, most: u64, kept: Option<StreamId>) -> usize {
         let mut count = 0;
-        for (base, node) in &self.nodes {
-            // Decode the entries only after the cheap count check, because every XADD with MAXLEN gets here.
-            let is_old = || kept.is_none_or(|kept| node.entries(*base).all(|entry| entry.id < kept));
-            if (count + node.len()) as u64 > most || !is_old() {
+        let mut nodes = self.nodes.iter().peekable();
+        while let Some((base, node)) = nodes.next() {
+            // The entries are decoded only as the last resort, because every XADD with MAXLEN gets here, and
+            // the node may be cold.
+            let next_base = nodes.peek().map(|(next, _)| **next);
+            let is_before = |kept| {
+                next_base.is_some_and(|next| next <= kept) || node.entries(*base).all(|entry| entry.id < kept)
+            };
+            if (count + node.len()) as u64 > most || !kept.is_none_or(is_before) {
                 break;
             }
             count += node.len();
@@ -238,7 +265,10 @@ impl Entries {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering::Relaxed;
+
     use super::*;
+    use crate::types::cold::{self, Cooling};
 
     type Fields = Vec<(Vec<u8>, Vec<u8>)>;
     type Model = BTreeMap<StreamId, Fields>;
@@ -270,6 +300,8 @@ mod tests {
         assert_eq!(entries.last(), model.last_key_value().map_or(StreamId::MIN, |(id, _)| *id));
         let memory: usize = entries.nodes.values().map(|node| memory_of(node)).sum();
         assert_eq!(entries.memory_bytes(), memory);
+        assert_eq!(entries.cold_bytes(), entries.nodes.values().map(|node| node.cold_bytes()).sum::<usize>());
+        assert!(entries.nodes.values().next().is_none_or(|first| first.place().is_none()));
         let mut bound = || StreamId { ms: rng.u64(..400), seq: rng.u64(..4) };
         let (from, to) = (bound(), bound());
         if from <= to {
@@ -285,6 +317,20 @@ mod tests {
 
     #[test]
     fn entries_behave_like_a_map() {
+        compare_with_a_map();
+    }
+
+    #[test]
+    #[cfg_attr(miri, ignore)]
+    fn entries_that_are_always_cold_behave_like_a_map() {
+        let _directory = cold::testing::cool(Cooling::Always);
+        compare_with_a_map();
+        let counters = &cold::store().counters;
+        assert!(counters.reads.load(Relaxed) > 100);
+        assert_eq!([counters.files.load(Relaxed), counters.live_bytes.load(Relaxed)], [0, 0]);
+    }
+
+    fn compare_with_a_map() {
         let mut rng = fastrand::Rng::with_seed(3);
         for _ in 0..if cfg!(miri) { 1 } else { 30 } {
             let (mut entries, mut model) = (Entries::default(), Model::new());
