@@ -183,15 +183,16 @@ pub async fn run_simulated(line: &str) -> anyhow::Result<ExitCode> {
     holdfast_storage::platform::simulation::jobs::run(move || run(verb)).await
 }
 
-/// Lets a tool move large lists to nameless files once it has taken half of the available memory. So a tool
+/// Lets a tool move data to nameless files once it has taken half of the available memory. So a tool
 /// can restore or import whatever a node with `maxdata` holds on a machine of the same size.
 fn allow_cold_data() {
     use holdfast_storage::types::cold::{self, Cooling};
     // `/tmp` is often in memory.
     let directory = std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
     cold::store().set_directory(Path::new(&directory));
-    cold::store()
-        .set_cooling(Cooling::Above(holdfast_storage::platform::memory::available_memory_bytes() / 2));
+    let bytes = holdfast_storage::platform::memory::available_memory_bytes() / 2;
+    cold::store().set_cooling(Cooling::Above(bytes));
+    cold::store().set_memory_limit(bytes / 2);
 }
 
 fn run(verb: Verb) -> anyhow::Result<ExitCode> {

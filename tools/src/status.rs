@@ -384,7 +384,7 @@ fn data(nodes: &[Node]) -> Option<String> {
         "up to {} % of maxdata used ({})\n         {} in memory, {} on disk",
         data.percent()?,
         node.address,
-        human_bytes(data.fixed_bytes),
+        human_bytes(data.fixed_bytes + data.movable_bytes),
         human_bytes(data.cold_bytes)
     ))
 }
@@ -397,7 +397,7 @@ fn memory_limit_warning(stats: &NodeStats) -> Option<String> {
 fn fixed_data_warning(stats: &NodeStats) -> Option<String> {
     (stats.data.maxdata > 0 && stats.maxmemory > 0 && stats.data.fixed_bytes > stats.maxmemory / 2).then(|| {
         format!(
-            "{} of data that cannot be moved to disk, which is more than half of maxmemory. Only long lists are moved: if other data keep growing, raise maxmemory",
+            "{} of data that cannot be moved to disk, which is more than half of maxmemory. Keys, indexes, small values, and large hashes, sets and sorted sets stay in memory: if they keep growing, raise maxmemory",
             human_bytes(stats.data.fixed_bytes)
         )
     })

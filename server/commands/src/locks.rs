@@ -10,7 +10,7 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::mutation::{DeleteReason, Mutation, SmallList};
 use holdfast_storage::number::parse_i64;
 use holdfast_storage::slots::{LockedSlots, Refusal};
-use holdfast_storage::types::ValueRef;
+use holdfast_storage::types::{Type, ValueRef};
 
 use crate::context::{CommandResult, DataContext, TypedValues};
 
@@ -47,11 +47,15 @@ pub fn renew_tokens(
 ) -> Result<(), Refusal> {
     let mut found = Vec::new();
     for (database, keys) in data.slot(slot).databases().filter(|(_, keys)| keys.volatile_len() > 0) {
-        keys.for_each(|name, value, expiry_ms| {
-            if let (true, ValueRef::Hash(hash)) = (is_lock(value, expiry_ms), value)
+        keys.for_each_key(|stored| {
+            if stored.expiry_ms().is_some()
+                && stored.value_type() == Type::Hash
+                && let read = stored.read()
+                && let value @ ValueRef::Hash(hash) = read.get()
+                && is_lock(value, stored.expiry_ms())
                 && hash.get(TOKEN).and_then(parse_i64).is_some_and(|token| old.contains(&token))
             {
-                found.push((database, name.to_vec()));
+                found.push((database, stored.key().to_vec()));
             }
         });
     }

@@ -112,9 +112,9 @@ impl SetId {
 /// Calls `show` for each key in `keys` that holds a set's directory, except aliases. An expired key is
 /// included until it is deleted.
 pub fn for_each_name(keys: &Keyspace, mut show: impl FnMut(SetId, &[u8])) {
-    keys.for_each(|key, value, _| {
-        if let Some(Directory { id, is_alias: false, .. }) = Directory::from_value(Some(value)) {
-            show(id, key);
+    keys.for_each_key(|found| {
+        if let Some(Directory { id, is_alias: false, .. }) = Directory::from_value(found.warm_value()) {
+            show(id, found.key());
         }
     });
 }

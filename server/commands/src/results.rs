@@ -51,7 +51,7 @@ pub fn check_cold_read(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
 /// # Errors
 /// As [`check_cold_read`].
 #[inline]
-pub(crate) fn check_cold_reply(data: &LockedSlots<'_>, reply: &ReplyWriter<'_>, bytes: usize) -> CommandResult {
+pub fn check_cold_reply(data: &LockedSlots<'_>, reply: &ReplyWriter<'_>, bytes: usize) -> CommandResult {
     if bytes == 0 { Ok(()) } else { check_cold_read(data, reply.position() + bytes) }
 }
 
@@ -247,7 +247,7 @@ impl Gathered {
     pub fn store(self, data: &mut LockedSlots<'_>, key: &[u8]) -> Result<usize, Refusal> {
         data.has_room_for(self.bytes + 2 * self.count + (self.pieces.len() + 1) * (key.len() + 16))?;
         let mut frequency = None;
-        if data.get(key).is_some() {
+        if data.touch(key).is_some() {
             frequency = data.keyspace(key).frequency(key, data.now_ms());
             data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
         }

@@ -4,7 +4,7 @@ use holdfast_protocol::command_table::arguments::{OptionReader, is};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::glob;
 use holdfast_protocol::resp::{Arguments, ReplyWriter};
-use holdfast_storage::types::ValueRef;
+use holdfast_storage::keyspace::KeyRef;
 use holdfast_storage::types::key_hash::{cursor_of, position_of};
 
 use crate::context::CommandResult;
@@ -86,8 +86,8 @@ impl<'a> ScanOptions<'a> {
     }
 
     /// Whether the key matches the pattern, and its value has the wanted type.
-    pub fn wants_key(&self, key: &[u8], value: ValueRef<'_>) -> bool {
-        self.type_name.is_none_or(|name| is(name, value.type_name())) && self.wants(key)
+    pub fn wants_key(&self, found: KeyRef<'_>) -> bool {
+        self.type_name.is_none_or(|name| is(name, found.value_type().name())) && self.wants(found.key())
     }
 
     /// Whether the name matches the pattern.

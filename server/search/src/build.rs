@@ -7,9 +7,10 @@
 use std::sync::Arc;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_storage::keyspace::KeyRef;
 use holdfast_storage::slots::{LockedSlots, Slot};
-use holdfast_storage::types::ValueRef;
 use holdfast_storage::types::prefetch::prefetch_all;
+use holdfast_storage::types::{Type, ValueRef};
 
 use crate::catalog::Catalog;
 use crate::document::{Document, StoredKey};
@@ -62,9 +63,15 @@ struct Outdated;
 
 impl Walk {
     /// Reads a key for the indexes of the pass. Returns the work that this took, in visits.
-    fn read(&mut self, stored: StoredKey<'_>) -> usize {
-        let ranks = self.catalog.covering(stored.key);
+    fn read(&mut self, found: KeyRef<'_>) -> usize {
+        let ranks = self.catalog.covering(found.key());
         let Some(last) = ranks.iter().rposition(|rank| self.is_member[*rank]) else { return VISITS_PER_KEY };
+        // No index has values of other types, so they need not be read from a cold file.
+        if !matches!(found.value_type(), Type::Hash | Type::Json) {
+            return VISITS_PER_KEY;
+        }
+        let value = found.read();
+        let stored = StoredKey { key: found.key(), value: value.get(), expiry_ms: found.expiry_ms() };
         let mut allowance = Allowance::new(stored.key, stored.value);
         let key = Arc::<[u8]>::from(stored.key);
         let (bytes_before, mut words) = (self.found_bytes, 0);
@@ -195,16 +202,16 @@ impl Indexes {
         let keyspace = slot.keyspace(DatabaseId::ZERO);
         // The text of a document is two pointers away from its key. In this short loop, the cache misses of
         // all keys overlap.
-        keyspace.scan(at.cursor, KEYS_PER_VISIT, |_, value, _| {
-            if let ValueRef::Json(json) = value
+        keyspace.scan(at.cursor, KEYS_PER_VISIT, |found| {
+            if let Some(ValueRef::Json(json)) = found.warm_value()
                 && let Some(text) = json.as_block()
             {
                 prefetch_all(&text.as_bytes()[..text.len().min(PREFETCHED_BYTES)]);
             }
         });
-        let cursor = keyspace.scan(at.cursor, KEYS_PER_VISIT, |key, value, expiry_ms| {
+        let cursor = keyspace.scan(at.cursor, KEYS_PER_VISIT, |found| {
             if outcome.is_ok() {
-                *visits += walk.read(StoredKey { key, value, expiry_ms });
+                *visits += walk.read(found);
                 if walk.found_bytes > PENDING_BYTES_MAX {
                     outcome = self.add_found(walk);
                 }

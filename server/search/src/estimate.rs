@@ -47,8 +47,8 @@ fn least_bytes(
             else {
                 return;
             };
-            let value = keys.peek(key, 0).filter(|_| schema.covers(key));
-            let document = value.and_then(|value| Document::read(schema, key, value, None)?.ok());
+            let value = keys.find(key, 0).filter(|_| schema.covers(key)).map(|found| found.read());
+            let document = value.and_then(|value| Document::read(schema, key, value.get(), None)?.ok());
             sizes.push(document.as_ref().map_or(0, Document::memory_bytes) as f64);
             // A large document needs no postings when memory is short.
             sample.put_within(schema, key, document, ALWAYS_LISTED_BYTES);

@@ -128,7 +128,9 @@ impl<'m> Moment<'m> {
         self.evaluator.work.proceed(KEY_STEPS)?;
         data.visit(SlotId::from_key(&document.key), |keys| {
             let is_same = !document.is_replaced() || sabotage::is_on(Switch::ChangedDocumentsReturned);
-            keys.get(&document.key, self.evaluator.now_ms).filter(|_| is_same).map(read).ok_or(Stop::Changed)
+            let found = keys.touch(&document.key, self.evaluator.now_ms).filter(|_| is_same);
+            // A search may look at more cold documents than fit into memory, so they are not cached.
+            found.map(|found| read(found.read().get())).ok_or(Stop::Changed)
         })
     }
 }

@@ -275,8 +275,8 @@ impl Indexes {
             let ranks = catalog.covering(key);
             // Expired keys stay in the index until they are deleted, so that the content of an index does not
             // depend on a clock.
-            let value = if ranks.is_empty() { None } else { keyspace.peek(key, 0) };
-            let mut found = value.map(|value| {
+            let value = if ranks.is_empty() { None } else { keyspace.find(key, 0).map(|it| it.read()) };
+            let mut found = value.as_ref().map(|value| value.get()).map(|value| {
                 (StoredKey { key, value, expiry_ms: keyspace.expiry_ms(key) }, Allowance::new(key, value))
             });
             for (position, &rank) in ranks.iter().enumerate().take(indexes_per_key) {

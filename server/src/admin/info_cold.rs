@@ -10,11 +10,14 @@ use crate::node::Node;
 pub(super) fn cold(node: &Node, text: &mut String) {
     let counters = &cold::store().counters;
     let (memory_bytes, cold_bytes) = (node.all_memory_bytes(), cold::store().data_bytes());
+    let fixed_bytes = node.fixed_memory_bytes().min(memory_bytes);
     let fields = [
         ("maxdata", node.config.snapshot().maxdata),
         ("used_data", memory_bytes + cold_bytes),
-        ("used_data_fixed", memory_bytes),
+        ("used_data_fixed", fixed_bytes),
+        ("used_data_movable", memory_bytes - fixed_bytes),
         ("used_data_cold", cold_bytes),
+        ("cold_cached_bytes", cold::store().cached_bytes()),
         ("cold_files", counters.files.load(Relaxed)),
         ("cold_file_bytes", counters.file_bytes.load(Relaxed)),
         ("cold_written_bytes", counters.written_bytes.load(Relaxed)),

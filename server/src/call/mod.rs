@@ -4,6 +4,8 @@
 
 /// Finds the handler of a command.
 pub mod dispatch;
+/// What a command needs before it runs on a node that has cold values.
+mod cold_values;
 /// Limits what the commands of one transaction or script add together.
 pub mod group_limit;
 /// HF.RESTORE.
@@ -23,6 +25,7 @@ use holdfast_protocol::command_table::{CommandId, CommandSpec, Flag, RowNumber, 
 use holdfast_protocol::resp::{Arguments, ReplyWriter};
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::slots::{LockedSlots, Refusal};
+use holdfast_storage::types::cold;
 
 use crate::acl::Subject;
 use crate::admin::context::{Next, NodeContext, log_outcome};
@@ -165,6 +168,9 @@ impl<'c> Call<'c> {
             if within == Within::Group && self.surveys_keys() {
                 context.data.exclude_others();
             }
+        }
+        if cold::store().is_on() {
+            self.make_room_for_cold_values(context)?;
         }
         let here = match self.handler {
             // This arm is the common case, which nearly all requests take.

@@ -17,7 +17,7 @@ pub fn libraries(data: &mut LockedSlots<'_>) -> Vec<(SlotId, Vec<u8>)> {
     let mut found = Vec::new();
     data.select(DatabaseId::SYSTEM);
     for slot in SlotId::all() {
-        data.visit(slot, |keys| keys.for_each(|name, _, _| found.push((slot, name.to_vec()))));
+        data.visit(slot, |keys| keys.for_each_key(|stored| found.push((slot, stored.key().to_vec()))));
     }
     found.retain(|(_, name)| !is_note(name) && name != STORED_KEY);
     found

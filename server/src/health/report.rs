@@ -200,6 +200,8 @@ pub struct Data {
     pub maxdata: u64,
     /// Bytes that are in memory, and cannot be moved to the disk.
     pub fixed_bytes: u64,
+    /// Bytes that are in memory, and move to the disk when memory is short.
+    pub movable_bytes: u64,
     /// Bytes that are in cold files.
     pub cold_bytes: u64,
     /// Data stay in memory because they cannot be written to a cold file.
@@ -209,7 +211,7 @@ pub struct Data {
 impl Data {
     /// The bytes that count towards `maxdata`.
     pub fn used_bytes(&self) -> u64 {
-        self.fixed_bytes + self.cold_bytes
+        self.fixed_bytes + self.movable_bytes + self.cold_bytes
     }
 
     /// How much of `maxdata` is used; `None` if it is not set.

@@ -59,13 +59,32 @@ impl Node {
     #[cold]
     fn stays_over(&self, limit: u64) -> bool {
         self.memory.clients.recount_largest();
-        self.all_memory_bytes() > limit
+        // Values that can become cold are no reason to refuse a write, because they soon will. But the
+        // estimate of their size may be old, so it excuses only a little.
+        let is_cooling = cold::store().is_on() && !cold::store().counters.is_failing.load(Ordering::Relaxed);
+        let bytes = self.all_memory_bytes();
+        bytes > limit && (!is_cooling || bytes > limit + limit / 4 || self.fixed_memory_bytes() > limit)
+    }
+
+    /// The memory of the clients' buffers in bytes, as last measured.
+    pub fn client_bytes(&self) -> u64 {
+        self.memory.clients.bytes()
     }
 
     /// The memory that counts towards `maxmemory`, bytes.
     pub fn all_memory_bytes(&self) -> u64 {
         let slots = self.store.slots();
         slots.own_bytes() + slots.memory_bytes() + self.index_bytes() + self.memory.clients.bytes()
+    }
+
+    /// The part of [`Self::all_memory_bytes`] that could not be moved to cold files. With `maxdata`, this is
+    /// an estimate that may be some seconds old.
+    pub fn fixed_memory_bytes(&self) -> u64 {
+        let (all, store) = (self.all_memory_bytes(), cold::store());
+        let of_keys = store.counters.fixed_bytes.load(Ordering::Relaxed);
+        let movable =
+            if store.is_on() { self.store.slots().memory_bytes().saturating_sub(of_keys) } else { 0 };
+        all.saturating_sub(movable)
     }
 
     /// By how many bytes the data have grown since the previous call, as if no key had been evicted. The
@@ -112,7 +131,8 @@ impl Node {
     /// Updates [`Self::used_memory_bytes`]. The size of the data is kept up to date with every change, so
     /// this is cheap.
     pub fn measure_memory(&self) {
-        let used_memory_bytes = self.all_memory_bytes() + self.store.slots().unfinished_bytes();
+        let used_memory_bytes =
+            self.all_memory_bytes() + self.store.slots().unfinished_bytes() + cold::store().cached_bytes();
         self.memory.used_bytes.store(used_memory_bytes, Ordering::Relaxed);
         self.raise_peak_memory(used_memory_bytes);
     }
@@ -126,8 +146,9 @@ impl Node {
         let refuses = config.maxmemory_policy == MaxmemoryPolicy::Noeviction;
         let left =
             |limit: u64, used| if limit > 0 && refuses { limit.saturating_sub(used) } else { u64::MAX };
-        let used = self.used_memory_bytes();
-        let data_left = left(config.data_bytes_max(), used + cold::store().data_bytes());
+        let unfinished = self.store.slots().unfinished_bytes();
+        let data_left = left(config.data_bytes_max(), self.all_data_bytes() + unfinished);
+        let used = self.fixed_memory_bytes() + unfinished;
         // It is not known how much of a slot can be cold. So with `maxdata`, memory counts only once it is
         // getting short.
         let may_be_cold = config.maxdata > 0 && used < config.maxmemory / 4 * 3;

@@ -307,7 +307,7 @@ impl Node {
         }
         let free_bytes = match self.config.snapshot().maxmemory {
             0 => u64::MAX,
-            most => most.saturating_sub(self.all_memory_bytes()),
+            most => most.saturating_sub(self.fixed_memory_bytes()),
         };
         let indexes = &*self.search.indexes;
         self.update_room_for_indexes();

@@ -67,7 +67,7 @@ pub fn create(
         [key, option, name] if is(option, "ALIAS") => (key.to_vec(), Some(name.to_vec())),
         _ => return Err(CommandError::Syntax),
     };
-    if data.get(&key).is_some() {
+    if data.touch(&key).is_some() {
         return Err(CommandError::text("BUSYKEY Target key name already exists."));
     }
     let database = data.database();

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use holdfast_commands::partitioned_set::is_partitioned;
 use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId};
-use holdfast_storage::keyspace::{Among, KeyUsage};
+use holdfast_storage::keyspace::{Among, KeyRef};
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::slots::{MigrationPhase, Scratch, Slot, SlotCounts, Slots};
 use smallvec::SmallVec;
@@ -169,7 +169,7 @@ fn evict_one(
     // Since the key was sampled, a client may have used it, or another worker may have evicted it. The caller
     // checks the memory again in any case.
     let keyspace = data.keyspace(&key);
-    let worth_now = keyspace.usage(&key, now_ms).and_then(|usage| worth_of(usage, policy));
+    let worth_now = keyspace.find(&key, now_ms).and_then(|usage| worth_of(usage, policy));
     let is_evicted = worth_now.is_some_and(|worth_now| worth_now <= worth)
         && data.may_change()
         && data.migration_phase(slot) == MigrationPhase::None;
@@ -276,11 +276,11 @@ impl Draw {
 }
 
 /// How much a key is worth keeping; `None` if the policy must not evict the key.
-fn worth_of(usage: KeyUsage<'_>, policy: MaxmemoryPolicy) -> Option<Worth> {
+fn worth_of(usage: KeyRef<'_>, policy: MaxmemoryPolicy) -> Option<Worth> {
     use MaxmemoryPolicy as Policy;
     // Never evict the key of a partitioned sorted set, which holds only the directory of its parts. The key
     // takes hardly any memory, and the set's members would be lost on all masters.
-    if is_partitioned(Some(usage.value())) || policy.is_volatile() && usage.expiry_ms().is_none() {
+    if is_partitioned(usage.warm_value()) || policy.is_volatile() && usage.expiry_ms().is_none() {
         return None;
     }
     Some(match policy {

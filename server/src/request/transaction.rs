@@ -145,7 +145,8 @@ fn watch(
         }
         session.share_transaction_size();
         // Refuse partitioned sorted sets: their members change without touching the watched key.
-        call.keys().try_for_each(|key| whole(data.peek(key)).map(drop))?;
+        call.keys()
+            .try_for_each(|key| whole(data.find(key).and_then(|found| found.warm_value())).map(drop))?;
         context.reply.ok();
         Ok(Next::Reply)
     })

@@ -193,8 +193,10 @@ impl Ledger {
 
 fn units_of_key(data: &LockedSlots<'_>, key: &[u8]) -> u64 {
     let keys = data.keyspace(key);
-    let elements = match keys.peek(key, data.now_ms()) {
-        None => return 0,
+    let Some(found) = keys.find(key, data.now_ms()) else { return 0 };
+    let elements = match found.warm_value() {
+        // A cold value counts only with its size, because the command may not need to read it.
+        None => 0,
         Some(ValueRef::String(text)) => return (1 + text.len() / UNIT_BYTES) as u64,
         Some(ValueRef::Json(_) | ValueRef::Extension(_)) => 0,
         Some(ValueRef::Hash(hash)) => hash.len(),

@@ -23,10 +23,11 @@ mod stream;
 use crate::keyspace::{Keyspace, expiry_as_logged};
 use crate::mutation::{Bin, Expiry, ListEnd, Mutation};
 use crate::mutations_of;
-use crate::types::entry::{HeaderValue, STRING_MAX};
+use crate::types::entry::HeaderValue;
 use crate::types::sorted_set::Added;
+use crate::types::value::STRING_MAX;
 use crate::types::value_format;
-use crate::types::{Hash, List, Set, SortedSet, StringRef, ValueRef};
+use crate::types::{Hash, List, Set, SortedSet, StringRef, Type};
 pub use outcome::{Applied, ApplyError};
 
 /// Changes the collection of the given type at a key. A missing key is created only if `$create` is true.
@@ -135,7 +136,7 @@ pub(crate) fn apply_logged(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Resu
         && !is_by_timer
         && let Some(key) = mutation.key()
     {
-        keys.get(key, 0);
+        keys.touch(key, 0);
     }
     Ok(applied)
 }
@@ -148,7 +149,7 @@ pub(crate) fn check_replacement(keys: &Keyspace, mutation: &Mutation<'_>) -> Res
     match mutation {
         Mutation::SetString { value, .. } => check_string(value),
         Mutation::Rename { from, .. } | Mutation::Copy { from, .. } | Mutation::Move { key: from, .. } => {
-            keys.peek(from, 0).map(drop).ok_or(ApplyError::Missing(mutation.name()))
+            keys.find(from, 0).map(drop).ok_or(ApplyError::Missing(mutation.name()))
         }
         Mutation::Restore { value, .. } => Ok(value_format::decode(value).map(drop)?),
         Mutation::SetInteger { .. } | Mutation::Delete { .. } => Ok(()),
@@ -168,7 +169,7 @@ fn restore(keys: &mut Keyspace, key: &[u8], value: &[u8], expiry: Expiry) -> Res
 }
 
 fn splice(keys: &mut Keyspace, key: &[u8], offset: u64, bytes: &[u8]) -> Result<Applied, ApplyError> {
-    if keys.peek(key, 0).is_some_and(|value| !matches!(value, ValueRef::String(_))) {
+    if keys.find(key, 0).is_some_and(|found| found.value_type() != Type::String) {
         return Err(ApplyError::WrongType("SpliceString"));
     }
     let offset = usize::try_from(offset).ok().filter(|offset| *offset <= STRING_MAX);

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::mutation::{BodyBuilder, DeleteReason, SmallList, decode_body};
+use crate::types::ValueRef;
 use proptest::prelude::*;
 
 fn bin(text: &str) -> Bin<'_> {

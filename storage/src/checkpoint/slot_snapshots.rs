@@ -71,10 +71,10 @@ impl SlotSnapshots<'_> {
             let mut bytes = Vec::new();
             for (database, keys) in slot.databases().filter(|(_, keys)| !keys.is_empty()) {
                 snapshot.select(database);
-                keys.for_each(|key, value, expiry_ms| {
+                keys.for_each_key(|found| {
                     bytes.clear();
-                    value_format::encode(value, &mut bytes);
-                    snapshot.push(key, expiry_ms, &bytes);
+                    found.encode(&mut bytes);
+                    snapshot.push(found.key(), found.expiry_ms(), &bytes);
                 });
             }
             true

@@ -1,13 +1,19 @@
 //! The keys of one slot in one database: lookup, expiry, memory. Only `apply` changes them.
 
+/// A borrowed key with its properties.
+mod key_ref;
 /// Draws random keys.
 mod random;
 /// Moves a keyspace to newly allocated memory.
 mod relocate;
-/// Moves the values of a keyspace between memory and cold files.
+/// Moves whole values to cold files when memory is short.
+mod cooling;
+/// Brings the cold data of a keyspace into the state that they should have.
 mod cold_pass;
 
 pub(crate) use cold_pass::KeysPass;
+pub(crate) use cooling::Cooled;
+pub use key_ref::KeyRef;
 pub use random::Among;
 
 use crate::mutation::Expiry;
@@ -46,6 +52,8 @@ struct Extras {
     expiring_fields: Option<Box<ExpiryIndex>>,
     /// The bytes of the values that are in cold files.
     cold: ColdShare,
+    /// The keyspace's memory after the last [`Keyspace::cool_if_grown`] that did something, in bytes.
+    swept_bytes: usize,
 }
 
 /// A batch of expired hash fields, or of a stream's expired idempotency records.
@@ -67,37 +75,6 @@ pub enum ExpiredFields {
     },
 }
 
-/// A key, with everything that an eviction policy needs to know about it.
-#[derive(Clone, Copy)]
-pub struct KeyUsage<'k>(&'k Entry);
-
-impl<'k> KeyUsage<'k> {
-    /// The key's name.
-    pub fn key(self) -> &'k [u8] {
-        self.0.key()
-    }
-
-    /// The key's value. Reading it does not count as a use of the key.
-    pub fn value(self) -> ValueRef<'k> {
-        self.0.value()
-    }
-
-    /// The key's expiry time in milliseconds since 1970, if it has one.
-    pub fn expiry_ms(self) -> Option<u64> {
-        self.0.expires_at_ms()
-    }
-
-    /// When the key was last used, in seconds on the monotonic clock.
-    pub fn used_at_seconds(self) -> i64 {
-        last_use::used_at_seconds(self.0.last_use())
-    }
-
-    /// How often the key is used, from 0 to 255.
-    pub fn frequency(self) -> u8 {
-        last_use::frequency(self.0.last_use())
-    }
-}
-
 /// Records that the entry has changed, if the eviction policy needs that.
 #[inline]
 fn note_change(entry: &Entry) {
@@ -107,7 +84,7 @@ fn note_change(entry: &Entry) {
 }
 
 fn is_live(entry: &Entry, now_ms: u64) -> bool {
-    entry.expires_at_ms().is_none_or(|at_ms| at_ms > now_ms)
+    KeyRef(entry).is_live(now_ms)
 }
 
 impl Keyspace {
@@ -133,11 +110,28 @@ impl Keyspace {
         self.entry(key).filter(|entry| is_live(entry, now_ms))
     }
 
-    /// The key's value, or `None` when it is missing or has expired. Counts as a use of the key.
+    /// The key's value, or `None` when it is missing or has expired. Counts as a use of the key. A cold value
+    /// is read from its file, and stays cached.
     pub fn get(&self, key: &[u8], now_ms: u64) -> Option<ValueRef<'_>> {
+        self.touch(key, now_ms).map(|found| found.0.value())
+    }
+
+    /// As [`Self::get`], but does not read the value.
+    #[inline]
+    pub fn touch(&self, key: &[u8], now_ms: u64) -> Option<KeyRef<'_>> {
         let entry = self.live_entry(key, now_ms)?;
         entry.set_last_use(last_use::after_use(entry.last_use()));
-        Some(entry.value())
+        Some(KeyRef(entry))
+    }
+
+    /// As [`Self::touch`], but does not count as a use of the key.
+    pub fn find(&self, key: &[u8], now_ms: u64) -> Option<KeyRef<'_>> {
+        self.live_entry(key, now_ms).map(KeyRef)
+    }
+
+    /// As [`Self::peek`], but `None` if the value is cold as a whole; see [`KeyRef::warm_value`].
+    pub fn peek_warm(&self, key: &[u8], now_ms: u64) -> Option<ValueRef<'_>> {
+        self.live_entry(key, now_ms)?.warm_value()
     }
 
     /// As [`Self::get`], but does not count as a use of the key.
@@ -233,28 +227,20 @@ impl Keyspace {
         self.live_entry(key, now_ms).map(|entry| size_of::<Entry>() + entry.memory_bytes())
     }
 
-    /// How the key has been used; `None` when it is missing or has expired.
-    pub fn usage(&self, key: &[u8], now_ms: u64) -> Option<KeyUsage<'_>> {
-        self.live_entry(key, now_ms).map(KeyUsage)
-    }
-
     /// Calls `show` with about `count` keys from `cursor` on, including expired ones; see [`Table::scan`].
-    pub fn scan(
-        &self,
-        cursor: u64,
-        count: usize,
-        mut show: impl FnMut(&[u8], ValueRef<'_>, Option<u64>),
-    ) -> u64 {
-        self.keys.scan(&KeyInElement, cursor, count, |entry| {
-            show(entry.key(), entry.value(), entry.expires_at_ms())
-        })
+    pub fn scan(&self, cursor: u64, count: usize, mut show: impl FnMut(KeyRef<'_>)) -> u64 {
+        self.keys.scan(&KeyInElement, cursor, count, |entry| show(KeyRef(entry)))
     }
 
-    /// Calls `show` with every key, its value and its expiry, including expired ones.
+    /// Calls `show` with every key, including expired ones.
+    pub fn for_each_key(&self, show: impl FnMut(KeyRef<'_>)) {
+        self.keys.iter_prefetching().map(KeyRef).for_each(show);
+    }
+
+    /// Calls `show` with every key, its value and its expiry, including expired ones. This reads all cold
+    /// values, one at a time.
     pub fn for_each(&self, mut show: impl FnMut(&[u8], ValueRef<'_>, Option<u64>)) {
-        self.keys
-            .iter_prefetching()
-            .for_each(|entry| show(entry.key(), entry.value(), entry.expires_at_ms()));
+        self.for_each_key(|found| show(found.key(), found.read().get(), found.expiry_ms()));
     }
 
     /// Bytes of memory of keys, values and indexes. Takes constant time.
@@ -372,7 +358,7 @@ impl Keyspace {
     /// Equal keyspaces have equal digests.
     pub fn digest(&self) -> u64 {
         let each = self.keys.iter();
-        each.map(|entry| digest::of_key(entry.key(), entry.value(), entry.expires_at_ms()))
+        each.map(|entry| digest::of_key(entry.key(), entry.read().get(), entry.expires_at_ms()))
             .fold(0, u64::wrapping_add)
     }
 
@@ -418,7 +404,7 @@ impl Keyspace {
     fn free_empty_extras(&mut self) {
         if self.key_expiries().is_none_or(RankTree::is_empty)
             && self.field_expiries().is_none_or(RankTree::is_empty)
-            && self.cold_bytes() == 0
+            && self.extras.as_ref().is_none_or(|extras| extras.cold.bytes() == 0 && extras.swept_bytes == 0)
         {
             self.extras = None;
         }
@@ -501,13 +487,14 @@ impl Keyspace {
         };
         let (before, cold_before) = (entry.memory_bytes(), entry.cold_bytes());
         let expiry_before = entry.next_field_expiry_ms();
-        let (result, is_empty) = change(entry.header_value_mut())?;
-        note_change(entry);
+        // A cold value moves into memory even if the change fails, so the sizes are counted in any case.
+        let changed = change(entry.header_value_mut()).inspect(|_| note_change(entry));
         let expiry_after = entry.next_field_expiry_ms();
         self.memory = self.memory + entry.memory_bytes() - before;
         let cold_after = entry.cold_bytes();
         self.count_cold(cold_before, cold_after);
         self.index_field_expiry(hash, expiry_before, expiry_after);
+        let (result, is_empty) = changed?;
         if is_empty {
             self.remove(key);
         }

@@ -3,7 +3,7 @@
 use fastrand::Rng;
 use smallvec::SmallVec;
 
-use super::{KeyUsage, Keyspace, is_live};
+use super::{KeyRef, Keyspace, is_live};
 use crate::types::table::Keyed;
 
 /// The keys among which a random key is drawn.
@@ -18,7 +18,7 @@ pub enum Among {
 impl Keyspace {
     /// A random key that has not expired, each equally likely; `None` when 100 draws found only expired ones.
     pub fn random_key(&self, rng: &mut Rng, now_ms: u64) -> Option<&[u8]> {
-        self.random_usage(Among::All, rng, now_ms).map(KeyUsage::key)
+        self.random_usage(Among::All, rng, now_ms).map(KeyRef::key)
     }
 
     /// Calls `show` with up to `count` random keys that have not expired. Each is drawn independently, so a
@@ -29,14 +29,14 @@ impl Keyspace {
         count: usize,
         rng: &mut Rng,
         now_ms: u64,
-        mut show: impl FnMut(KeyUsage<'_>),
+        mut show: impl FnMut(KeyRef<'_>),
     ) {
         // All keys are drawn before any is read, so that their cache misses overlap. Drawing from the table
         // also takes fewer misses than drawing from the expiry index, which is only the fallback.
         let drawn = (0..count).filter_map(|_| self.keys.random(rng)).inspect(|entry| entry.prefetch());
         for entry in SmallVec::<_, 8>::from_iter(drawn) {
             if is_live(entry, now_ms) && (among == Among::All || entry.expires_at_ms().is_some()) {
-                show(KeyUsage(entry));
+                show(KeyRef(entry));
             } else if let Some(usage) = self.random_usage(among, rng, now_ms) {
                 show(usage);
             }
@@ -44,7 +44,7 @@ impl Keyspace {
     }
 
     /// Like [`Self::random_key`], and tells how the key has been used.
-    fn random_usage(&self, among: Among, rng: &mut Rng, now_ms: u64) -> Option<KeyUsage<'_>> {
+    fn random_usage(&self, among: Among, rng: &mut Rng, now_ms: u64) -> Option<KeyRef<'_>> {
         const DRAWS: usize = 100;
         let entry = match among {
             Among::All if self.is_empty() => return None,
@@ -53,7 +53,7 @@ impl Keyspace {
             }
             Among::Volatile => self.entry_of_expiry(self.random_expiry(rng, now_ms)?),
         };
-        Some(KeyUsage(entry))
+        Some(KeyRef(entry))
     }
 
     /// A random element of the expiry index that is not due yet.

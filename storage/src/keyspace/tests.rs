@@ -173,9 +173,9 @@ fn a_scan_of_keys_shows_all_with_value_and_expiry() {
     let (mut cursor, mut seen, mut calls) = (0, BTreeMap::new(), 0);
     loop {
         calls += 1;
-        cursor = keys.scan(cursor, 10, |key, value, expiry| {
-            assert_eq!(value.type_name(), "string");
-            seen.insert(key.to_vec(), expiry);
+        cursor = keys.scan(cursor, 10, |found| {
+            assert_eq!(found.value_type().name(), "string");
+            seen.insert(found.key().to_vec(), found.expiry_ms());
         });
         if cursor == 0 {
             break;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use holdfast_ids::{DatabaseId, FormatLevel, Lsn, SLOT_COUNT, SlotId, SlotSequence};
 
+use super::clock_hand::ClockHand;
 use super::counts::{DatabaseCounts, Totals};
 use super::expiry::NextExpiries;
 use super::indexer::{self, Indexer};
@@ -19,10 +20,10 @@ use super::watch::WatchFlag;
 use crate::log::{RecordKind, RecordView};
 use crate::mutation::peek_key;
 use crate::platform::locks::{self, Mutex, MutexGuard, RwLock};
-use crate::types::ValueRef;
 use crate::types::key_hash::{BATCH_MAX, hashes_of};
 use crate::types::prefetch::prefetch_all;
 use crate::types::table::KeyInElement;
+use crate::types::{ValueRef, cold};
 
 const IMPORT_TARGET: u8 = 1;
 const WRITE_BLOCKED: u8 = 2;
@@ -68,6 +69,7 @@ pub struct Slots {
     /// The time of the newest command that began with `multi_slot_lock` held exclusively.
     pub(super) script_time_ms: AtomicU64,
     pub(super) stripes: Box<Stripes>,
+    pub(super) clock_hand: Mutex<ClockHand>,
 }
 
 impl Default for Slots {
@@ -94,6 +96,7 @@ impl Default for Slots {
             multi_slot_lock: locks::of_slots(),
             script_time_ms: AtomicU64::new(0),
             stripes: Box::default(),
+            clock_hand: Mutex::default(),
         }
     }
 }
@@ -313,7 +316,7 @@ impl Slots {
 
     /// The size of all keys and values in bytes, including what is in cold files.
     pub fn data_bytes(&self) -> u64 {
-        self.memory_bytes() + crate::types::cold::store().data_bytes()
+        self.memory_bytes() + cold::store().data_bytes()
     }
 
     /// Bytes of memory used by values that `HF.RESTORE` has received only in part. They are not included in
@@ -499,7 +502,11 @@ impl Slots {
             indexer::publish(self.indexer(), std::iter::once(&mut *slot), Some(lsn));
         }
         slot.recount_keys(id, &self.totals);
-        self.update_memory(slot);
+        let added_bytes = self.update_memory(slot);
+        if cold::store().is_on() {
+            cold::add_debt(added_bytes.max(0) as usize);
+            self.pay_debt(Some(id), &mut Some((id, &mut *slot)));
+        }
         let next_ms = slot.next_due_ms();
         if std::mem::replace(&mut slot.has_next_expiry, next_ms.is_some()) || next_ms.is_some() {
             self.next_expiries.set(id, next_ms);

@@ -1,7 +1,9 @@
-//! A pass through all slots that moves data between memory and cold files. A list or stream cools its own middle while
-//! it grows, so a pass is needed only after `maxdata` was switched on or off, after the disk was full, and to
-//! empty files of which little is still needed. It changes no contents, so it writes nothing to the log.
+//! A pass through all slots that brings cold data into the state that they should have. That is needed after
+//! `maxdata` was switched on or off, after the disk was full, and to empty files of which little is still
+//! needed. The pass also measures how much memory cannot be freed by cooling. It changes no contents, so it
+//! writes nothing to the log.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use holdfast_ids::SlotId;
@@ -9,6 +11,7 @@ use holdfast_ids::SlotId;
 use super::{Slot, Slots};
 use crate::keyspace::KeysPass;
 use crate::platform::locks::MutexGuard;
+use crate::types::cold;
 
 /// How long a step waits for a slot that a command holds.
 const LOCK_WAIT: Duration = Duration::from_millis(1);
@@ -27,6 +30,8 @@ pub struct ColdPass {
     /// The index of the database among those of the slot.
     database: usize,
     keys: KeysPass,
+    /// The sum of [`KeysPass::fixed_bytes`] so far.
+    fixed_bytes: usize,
 }
 
 impl ColdPass {
@@ -34,18 +39,23 @@ impl ColdPass {
     /// locked is tried again in the next step.
     pub fn step(&mut self, slots: &Slots) -> bool {
         let Some(mut slot) = slots.slots[self.slot.index()].try_lock_for(LOCK_WAIT) else { return false };
+        let database = slot.keyspace_and_copies(self.database);
         let is_through =
-            slot.keyspaces_mut().nth(self.database).is_none_or(|keys| keys.tend_cold(&mut self.keys));
+            database.is_none_or(|(id, keys, _)| keys.tend_cold(&mut self.keys, id.is_selectable()));
         slots.update_memory(&mut slot);
         let databases = slot.databases().count();
         // The next step may lock the same slot at once, so a waiting command must get its turn first.
         MutexGuard::unlock_fair(slot);
         if is_through {
+            self.fixed_bytes += self.keys.fixed_bytes;
             (self.database, self.keys) = (self.database + 1, KeysPass::default());
         }
         if self.database >= databases {
-            let Some(slot) = SlotId::new(self.slot.number() + 1) else { return true };
-            *self = Self { slot, ..Self::default() };
+            let Some(slot) = SlotId::new(self.slot.number() + 1) else {
+                cold::store().counters.fixed_bytes.store(self.fixed_bytes as u64, Relaxed);
+                return true;
+            };
+            *self = Self { slot, fixed_bytes: self.fixed_bytes, ..Self::default() };
         }
         false
     }
@@ -60,7 +70,7 @@ mod tests {
     use crate::slots::Scratch;
     use crate::store::Store;
     use crate::store::testing::{open, set};
-    use crate::types::cold::{self, Cooling};
+    use crate::types::cold::Cooling;
 
     fn change(store: &Store, database: u8, mutation: &Mutation<'_>) {
         let (slot, mut scratch) = (SlotId::from_key(b"{q}"), Scratch::default());

@@ -33,6 +33,10 @@ mod migration_phase;
 mod touched;
 /// One slot.
 mod slot;
+/// Changes of a slot that is outside any `Slots`.
+mod standalone;
+/// Chooses the whole values that become cold.
+mod clock_hand;
 /// How search indexes are kept up to date with the slots.
 mod indexer;
 /// Moves the entries of keys.
@@ -51,7 +55,9 @@ mod all_slots;
 pub mod prefetch_batch;
 /// Moves keys to newly allocated memory.
 mod defrag;
-/// Moves data between memory and cold files.
+/// Keeps the keys and values within the memory limit, by cooling whole values.
+mod cooling;
+/// Brings cold data into the state that they should have.
 mod cold_pass;
 /// Stats for INFO that have no running total.
 mod survey;
@@ -72,6 +78,7 @@ use crate::log::AppendError;
 use crate::types::ValueRef;
 pub use all_slots::Slots;
 pub use cold_pass::ColdPass;
+pub use cooling::BackgroundCooling;
 pub use counts::{DatabaseCounts, SlotCounts};
 pub use defrag::DefragPass;
 pub use indexer::{Indexer, SlotChanges};

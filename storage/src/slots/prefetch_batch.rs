@@ -32,7 +32,7 @@ pub type Members<'r> = SmallVec<MemberArgs<'r>, BATCH_MAX>;
 /// nothing while the slot is locked.
 pub fn prefetch_members(slots: &Slots, key: &[u8], members: &Members<'_>) {
     slots.with_if_unlocked(SlotId::from_key(key), |slot| {
-        match slot.keyspace(DatabaseId::ZERO).peek(key, 0) {
+        match slot.keyspace(DatabaseId::ZERO).peek_warm(key, 0) {
             Some(ValueRef::Hash(hash)) => hash.prefetch(members.iter().map(|args| args.next)),
             Some(ValueRef::Set(set)) => set.prefetch(members.iter().map(|args| args.next)),
             Some(ValueRef::SortedSet(set)) => set.prefetch(members.iter().map(|args| args.last)),

@@ -19,7 +19,7 @@ use crate::keyspace::{Keyspace, expiry_as_logged};
 use crate::log::{RecordHeader, RecordView};
 use crate::mutation::{Joiner, Mutation, decode_body};
 use crate::platform::sabotage::{self, Switch};
-use crate::types::ValueRef;
+use crate::types::{ValueRef, cold};
 
 /// See [`Slot::remove_in_pieces`].
 const RANKS_PER_PIECE: u64 = 256;
@@ -183,6 +183,22 @@ impl Slot {
     /// The keys of all databases, for moving them in memory or to cold files. Their contents must stay.
     pub(super) fn keyspaces_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
         self.databases_mut().map(|database| &mut database.keys)
+    }
+
+    /// The database with this index among the slot's databases, with the copies that are in progress.
+    pub(super) fn keyspace_and_copies(
+        &mut self,
+        index: usize,
+    ) -> Option<(DatabaseId, &mut Keyspace, &SlotCopies)> {
+        let database = [&mut self.first].into_iter().chain(&mut self.others).nth(index)?;
+        Some((database.id, &mut database.keys, &self.copies))
+    }
+
+    /// See [`Keyspace::cool_if_grown`].
+    pub(super) fn cool_if_grown(&mut self) {
+        if cold::store().is_on() && !self.copies.are_running() {
+            self.databases_mut().filter(|it| it.id.is_selectable()).for_each(|it| it.keys.cool_if_grown());
+        }
     }
 
     pub(super) fn take_system_change(&mut self) -> bool {
@@ -361,6 +377,7 @@ impl Slot {
             keys.reserve(expected_keys.into());
         }
         keys.load(key, value, expires_at_ms, is_more)?;
+        self.cool_if_grown();
         Ok(())
     }
 
@@ -536,27 +553,6 @@ impl Slot {
     pub(super) fn skip_to(&mut self, next: SlotSequence) {
         self.joiner = Joiner::default();
         self.sequence = self.sequence.max(SlotSequence(next.0.saturating_sub(1)));
-    }
-
-    /// As [`super::Slots::apply_record`], for a standalone slot, outside any `Slots`.
-    ///
-    /// # Errors
-    /// When the record does not follow directly on the slot's newest one, or contradicts the slot's state.
-    pub fn replay(&mut self, record: &RecordView<'_>) -> Result<bool, ReplayError> {
-        self.apply_record(record, None)
-    }
-
-    /// Applies one mutation of a record to a standalone slot, outside any `Slots`. The slot's sequence is
-    /// unchanged.
-    ///
-    /// # Errors
-    /// When the mutation contradicts the slot's state.
-    pub fn replay_mutation(
-        &mut self,
-        database: DatabaseId,
-        mutation: &Mutation<'_>,
-    ) -> Result<(), ApplyError> {
-        self.apply(database, mutation).map(drop)
     }
 
     /// Takes the clients' data out of a standalone slot, outside any `Slots`. [`DatabaseId::SYSTEM`] stays.

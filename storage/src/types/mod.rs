@@ -6,7 +6,7 @@
 pub mod limits;
 /// Frees the memory of huge collections on threads of their own.
 pub mod deferred_free;
-/// The parts of values that are in scratch files instead of in memory.
+/// The data that are in scratch files instead of in memory.
 pub mod cold;
 /// When a key was last used, and how often.
 pub mod last_use;
@@ -50,13 +50,16 @@ pub mod stream;
 pub mod extension_types;
 /// A value of any type, owned or borrowed.
 pub(crate) mod value;
+/// FORMAT: one value as bytes.
+pub mod value_format;
+/// A value that is in a cold file as a whole.
+pub(crate) mod cold_value;
 /// A key with its value, expiry and last use, in one block.
 pub(crate) mod entry;
 /// Digests of values, to compare the members of a shard.
 pub mod digest;
-/// FORMAT: one value as bytes.
-pub mod value_format;
 
+pub use cold_value::ReadValue;
 pub use extension_types::Extension;
 pub use hash::{Hash, LiveHash};
 pub use holdfast_json::Json;

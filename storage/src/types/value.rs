@@ -5,7 +5,10 @@ use super::{Extension, Hash, Json, List, Set, SortedSet, Stream};
 use crate::number::parse_i64;
 
 /// Longest string, in bytes, that OBJECT ENCODING reports as `embstr`, as in Redis.
-const EMBSTR_MAX: usize = 44;
+pub(super) const EMBSTR_MAX: usize = 44;
+
+/// Longest string: 1 GiB, twice what Redis allows by default.
+pub(crate) const STRING_MAX: usize = 1 << 30;
 
 /// An owned value that is not stored under a key.
 pub enum Value {
@@ -182,7 +185,12 @@ impl ValueRef<'_> {
 
     /// The name of the type, as the command TYPE returns it.
     pub fn type_name(self) -> &'static str {
-        Type::name(match self {
+        self.value_type().name()
+    }
+
+    /// The value's type.
+    pub fn value_type(self) -> Type {
+        match self {
             Self::String(_) => Type::String,
             Self::Hash(_) => Type::Hash,
             Self::List(_) => Type::List,
@@ -191,7 +199,7 @@ impl ValueRef<'_> {
             Self::Stream(_) => Type::Stream,
             Self::Json(_) => Type::Json,
             Self::Extension(value) => Type::Extension(value.info()),
-        })
+        }
     }
 
     /// The encoding that OBJECT ENCODING reports; the names are Redis's.

@@ -128,7 +128,7 @@ pub struct RestoreArguments {
 /// # Errors
 /// When the archive does not have the point in time or is damaged, or the target refuses keys.
 pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
-    arguments.memory.apply_to_lists();
+    arguments.memory.apply_to_cold_files();
     if let Some(into) = &mut arguments.into {
         arguments.from.note_target(into)?;
     }

@@ -42,10 +42,11 @@ impl Memory {
         self.memory.unwrap_or_else(|| available_memory_bytes() / 2)
     }
 
-    /// Makes long lists move to cold files at this limit, because a single slot may be larger than the limit.
-    pub(super) fn apply_to_lists(&self) {
+    /// Makes data move to cold files at this limit, because a single slot may be larger than the limit.
+    pub(super) fn apply_to_cold_files(&self) {
         if let (Some(bytes), Cooling::Above(_)) = (self.memory, cold::store().cooling()) {
             cold::store().set_cooling(Cooling::Above(bytes));
+            cold::store().set_memory_limit(bytes / 2);
         }
     }
 }

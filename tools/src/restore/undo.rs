@@ -56,7 +56,7 @@ pub struct UndoArguments {
 /// # Errors
 /// When the archive does not have the places or is damaged, or the target refuses keys.
 pub fn undo(mut arguments: UndoArguments) -> Result<()> {
-    arguments.memory.apply_to_lists();
+    arguments.memory.apply_to_cold_files();
     let into = &mut arguments.into.take().unwrap_or_else(|| arguments.from.node.address());
     arguments.from.note_target(into)?;
     let UndoArguments { kind, places, writer, from, .. } = &arguments;

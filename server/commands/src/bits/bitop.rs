@@ -141,7 +141,7 @@ pub fn bitop(context: &mut DataContext<'_, '_>) -> CommandResult {
                 _ => Mutation::SpliceString { key, offset, bytes },
             })?;
         }
-    } else if data.get(destination).is_some() {
+    } else if data.touch(destination).is_some() {
         data.mutate(&Mutation::Delete { key: destination.into(), reason: DeleteReason::Command })?;
     }
     reply.count(length);

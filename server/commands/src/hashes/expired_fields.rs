@@ -7,7 +7,7 @@ use holdfast_storage::types::ValueRef;
 /// Whether the hash has fields that have expired and are not deleted yet.
 pub fn has_expired_fields(data: &LockedSlots<'_>, key: &[u8]) -> bool {
     let now_ms = data.now_ms();
-    match data.keyspace(key).peek(key, now_ms) {
+    match data.keyspace(key).peek_warm(key, now_ms) {
         Some(ValueRef::Hash(hash)) => hash.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms),
         _ => false,
     }
@@ -18,7 +18,7 @@ pub fn has_expired_fields(data: &LockedSlots<'_>, key: &[u8]) -> bool {
 pub fn delete_some_expired_fields(data: &mut LockedSlots<'_>, key: &[u8]) -> Result<(), Refusal> {
     const AT_ONCE_MAX: usize = 1000;
     let now_ms = data.now_ms();
-    let Some(ValueRef::Hash(hash)) = data.keyspace(key).peek(key, now_ms) else { return Ok(()) };
+    let Some(ValueRef::Hash(hash)) = data.keyspace(key).peek_warm(key, now_ms) else { return Ok(()) };
     let fields: Vec<Vec<u8>> = hash.expired_fields(now_ms).take(AT_ONCE_MAX).map(<[u8]>::to_vec).collect();
     if !fields.is_empty() {
         data.expire_fields(key, fields.iter().map(Vec::as_slice))?;
@@ -33,7 +33,7 @@ pub fn delete_expired_of<'f>(
     fields: impl Iterator<Item = &'f [u8]>,
 ) -> Result<(), Refusal> {
     let now_ms = data.now_ms();
-    let Some(ValueRef::Hash(hash)) = data.keyspace(key).peek(key, now_ms) else { return Ok(()) };
+    let Some(ValueRef::Hash(hash)) = data.keyspace(key).peek_warm(key, now_ms) else { return Ok(()) };
     if hash.next_expiry_ms().is_none_or(|at_ms| at_ms > now_ms) {
         return Ok(());
     }

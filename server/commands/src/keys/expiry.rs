@@ -39,7 +39,7 @@ fn expire_at(
     let base_ms = if absolute { 0 } else { now_ms };
     let at_ms = integer(arguments[2])?.checked_mul(unit_ms).and_then(|ms| ms.checked_add(base_ms));
     let at_ms = at_ms.ok_or(CommandError::InvalidExpire { command })?;
-    let changes = data.get(key).is_some() && condition.allows(data.expiry_ms(key), at_ms);
+    let changes = data.touch(key).is_some() && condition.allows(data.expiry_ms(key), at_ms);
     if changes && at_ms <= now_ms {
         data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
     } else if changes {
@@ -135,7 +135,7 @@ pub fn round_to_seconds(ms: u64) -> u64 {
 fn reply_time(context: &mut DataContext<'_, '_>, show: impl FnOnce(u64, u64) -> u64) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
-    reply.integer(match (data.peek(key), data.expiry_ms(key)) {
+    reply.integer(match (data.find(key), data.expiry_ms(key)) {
         (None, _) => -2,
         (Some(_), None) => -1,
         (Some(_), Some(at_ms)) => i64::try_from(show(at_ms, data.now_ms())).unwrap_or(i64::MAX),
@@ -147,7 +147,7 @@ fn reply_time(context: &mut DataContext<'_, '_>, show: impl FnOnce(u64, u64) -> 
 pub fn persist(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
-    let expires = data.get(key).is_some() && data.expiry_ms(key).is_some();
+    let expires = data.touch(key).is_some() && data.expiry_ms(key).is_some();
     if expires {
         data.mutate(&Mutation::Persist { key: key.into() })?;
     }

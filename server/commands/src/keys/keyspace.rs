@@ -9,8 +9,8 @@ use holdfast_protocol::command_table::arguments::{cursor, is, within};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::glob;
 use holdfast_protocol::resp::Arguments;
+use holdfast_storage::keyspace::KeyRef;
 use holdfast_storage::slots::LockedSlots;
-use holdfast_storage::types::ValueRef;
 use holdfast_storage::types::key_hash::{cursor_of, position_of};
 
 use crate::context::{CommandResult, DataContext};
@@ -107,10 +107,9 @@ pub fn keys(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     for slot in slots_with_keys(data, slots, usize::MAX) {
         data.visit(slot, |keyspace| {
-            keyspace.for_each(|key, _, expiry_ms| {
-                let exists = expiry_ms.is_none_or(|at_ms| at_ms > now_ms);
-                if exists && (everything || glob::matches(pattern, key)) {
-                    reply.bulk(key);
+            keyspace.for_each_key(|stored| {
+                if stored.is_live(now_ms) && (everything || glob::matches(pattern, stored.key())) {
+                    reply.bulk(stored.key());
                     found += 1;
                 }
             });
@@ -149,10 +148,9 @@ pub fn scan(context: &mut DataContext<'_, '_>) -> CommandResult {
     let scan = ScanOptions::parse(arguments, 2, Scanned::Keys)?;
     let now_ms = data.now_ms();
     reply_page(reply, |page| {
-        walk(data, position, slots_of(scan.pattern), scan.count, |key, value, expiry_ms| {
-            let exists = expiry_ms.is_none_or(|at_ms| at_ms > now_ms);
-            if exists && scan.wants_key(key, value) {
-                page.push(key);
+        walk(data, position, slots_of(scan.pattern), scan.count, |found| {
+            if found.is_live(now_ms) && scan.wants_key(found) {
+                page.push(found.key());
             }
         })
         .cursor()
@@ -195,7 +193,7 @@ fn walk(
     position: ScanPosition,
     slots: Range<u16>,
     count: usize,
-    mut visit: impl FnMut(&[u8], ValueRef<'_>, Option<u64>),
+    mut visit: impl FnMut(KeyRef<'_>),
 ) -> ScanPosition {
     let mut seen = 0;
     for id in slots_with_keys(data, position.slot.max(slots.start)..slots.end, count) {
@@ -205,9 +203,9 @@ fn walk(
         }
         let from = if slot == position.slot { position.inner } else { 0 };
         let inner = data.visit(id, |keyspace| {
-            keyspace.scan(from, count - seen, |key, value, expiry_ms| {
+            keyspace.scan(from, count - seen, |found| {
                 seen += 1;
-                visit(key, value, expiry_ms);
+                visit(found);
             })
         });
         if inner != 0 {

@@ -20,12 +20,12 @@ pub fn object(context: &mut DataContext<'_, '_>) -> CommandResult {
         (b"encoding" | b"refcount" | b"idletime" | b"freq", &[key]) => key,
         _ => return Err(CommandError::unknown_subcommand(arguments)),
     };
-    let Some(value) = data.peek(key) else {
+    let Some(found) = data.find(key) else {
         reply.null();
         return Ok(());
     };
     match subcommand.as_slice() {
-        b"encoding" if is_partitioned(Some(value)) => reply.bulk(b"partitioned"),
+        b"encoding" if is_partitioned(found.warm_value()) => reply.bulk(b"partitioned"),
         b"encoding" => {
             let encoding = data.keyspace(key).encoding(key, data.now_ms());
             reply.bulk_or_null(encoding.map(str::as_bytes));
@@ -54,7 +54,7 @@ pub fn memory_usage(context: &mut DataContext<'_, '_>) -> CommandResult {
             return Err(CommandError::Syntax);
         }
     }
-    crate::context::whole(data.peek(key))?;
+    crate::context::whole(data.find(key).and_then(|found| found.warm_value()))?;
     match data.keyspace(key).data_size(key, data.now_ms()) {
         Some(bytes) => reply.count(bytes),
         None => reply.null(),

@@ -13,7 +13,7 @@ pub fn rename(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let from = arguments[1];
     let to = arguments[2];
-    if data.get(from).is_none() {
+    if data.touch(from).is_none() {
         return Err(CommandError::NoSuchKey);
     }
     if from != to {
@@ -28,10 +28,10 @@ pub fn renamenx(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let from = arguments[1];
     let to = arguments[2];
-    if data.get(from).is_none() {
+    if data.touch(from).is_none() {
         return Err(CommandError::NoSuchKey);
     }
-    let is_free = data.get(to).is_none();
+    let is_free = data.touch(to).is_none();
     if is_free {
         data.fill_free_name(|data| data.rename(from, to))?;
     }
@@ -90,7 +90,7 @@ pub fn move_key(context: &mut DataContext<'_, '_>) -> CommandResult {
     if here == there {
         return Err(CommandError::SameObject);
     }
-    let moves = data.get(key).is_some() && !exists(data, there, key);
+    let moves = data.touch(key).is_some() && !exists(data, there, key);
     if moves {
         data.move_to_database(key, there)?;
     }
@@ -101,7 +101,7 @@ pub fn move_key(context: &mut DataContext<'_, '_>) -> CommandResult {
 fn exists(data: &mut LockedSlots<'_>, database: DatabaseId, key: &[u8]) -> bool {
     let here = data.database();
     data.select(database);
-    let exists = data.get(key).is_some();
+    let exists = data.touch(key).is_some();
     data.select(here);
     exists
 }

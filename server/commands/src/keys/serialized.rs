@@ -63,7 +63,7 @@ pub fn restore(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
     let options = RestoreOptions::parse(arguments)?;
-    let exists = data.get(key).is_some();
+    let exists = data.touch(key).is_some();
     if exists && !options.replaces {
         return Err(CommandError::Text("BUSYKEY Target key name already exists.".into()));
     }

@@ -9,7 +9,7 @@ use holdfast_storage::types::List;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::indexes::{index_from_head, range_from_head};
-use crate::results::{check_cold_read, check_cold_elements};
+use crate::results::{check_cold_elements, check_cold_read};
 
 /// LLEN key
 pub fn llen(context: &mut DataContext<'_, '_>) -> CommandResult {

@@ -55,7 +55,7 @@ pub fn smove(context: &mut DataContext<'_, '_>) -> CommandResult {
     let source = arguments[1];
     let destination = arguments[2];
     let member = arguments[3];
-    if data.get(source).is_none() {
+    if data.touch(source).is_none() {
         // Redis checks the destination's type only when the source exists.
         reply.integer(0);
         return Ok(());

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use holdfast_ids::SlotId;
 use holdfast_protocol::resp::Arguments;
 use holdfast_storage::slots::LockedSlots;
-use holdfast_storage::types::StringRef;
+use holdfast_storage::types::{StringRef, ValueRef};
 
 use crate::context::TypedValues;
 
@@ -58,6 +58,18 @@ impl<'a> Pattern<'a> {
             return Some(element.into());
         }
         let key = self.key(element)?;
+        // SORT may look at more cold values than fit into memory, so they are not cached.
+        if data.keyspace(&key).cold_bytes() > 0 && data.unread_bytes([&key[..]].into_iter()) > 0 {
+            return match (data.touch(&key)?.read().get(), self) {
+                (ValueRef::Hash(hash), Self::Key { field: Some(field), .. }) => {
+                    Some(hash.get(field)?.to_vec().into())
+                }
+                (ValueRef::String(text), Self::Key { field: None, .. }) => {
+                    Some(text.bytes(&mut itoa::Buffer::new()).to_vec().into())
+                }
+                _ => None,
+            };
+        }
         if let Self::Key { field: Some(field), .. } = self {
             return Some(data.hash(&key).ok()??.get(field)?.into());
         }

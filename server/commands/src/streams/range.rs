@@ -49,7 +49,8 @@ fn range(context: &mut DataContext<'_, '_>, is_down: bool) -> CommandResult {
         return Ok(());
     }
     let most = count.unwrap_or(usize::MAX);
-    let cold_bytes = if is_down { stream.cold_bytes_down(from, to, most) } else { stream.cold_bytes_in(from, to, most) };
+    let cold_bytes =
+        if is_down { stream.cold_bytes_down(from, to, most) } else { stream.cold_bytes_in(from, to, most) };
     check_cold_reply(data, reply, cold_bytes)?;
     let start = reply.begin_aggregate();
     let mut found = 0;

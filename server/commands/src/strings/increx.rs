@@ -195,7 +195,7 @@ impl<'a> IncrexArguments<'a> {
         let keeps = self.only_first_expiry && data.expiry_ms(key).is_some();
         let expiry = match at_ms.filter(|_| !keeps) {
             Some(at_ms) if at_ms <= data.now_ms() => {
-                if data.get(key).is_some() {
+                if data.touch(key).is_some() {
                     data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
                 }
                 return Ok(());

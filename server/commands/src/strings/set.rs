@@ -30,7 +30,7 @@ pub fn set(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let refused = match options.condition {
         Some(condition) => !condition.is_met(data.string(key)?)?,
-        None => (options.only_new || options.only_existing) && options.only_new == data.get(key).is_some(),
+        None => (options.only_new || options.only_existing) && options.only_new == data.touch(key).is_some(),
     };
     if !refused {
         store(data, key, value, expiry)?;
@@ -60,7 +60,7 @@ fn expiry_after(
 fn store(data: &mut LockedSlots<'_>, key: &[u8], value: &[u8], expiry: Expiry) -> Result<(), Refusal> {
     match expiry {
         Expiry::At(at_ms) if at_ms <= data.now_ms() => {
-            if data.get(key).is_some() {
+            if data.touch(key).is_some() {
                 data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
             }
         }
@@ -74,7 +74,7 @@ fn store(data: &mut LockedSlots<'_>, key: &[u8], value: &[u8], expiry: Expiry) -
 /// SETNX key value
 pub fn setnx(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let is_new = data.get(arguments[1]).is_none();
+    let is_new = data.touch(arguments[1]).is_none();
     if is_new {
         store(data, arguments[1], arguments[2], Expiry::Clear)?;
     }
@@ -128,7 +128,7 @@ pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn msetnx(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let pairs = pairs(arguments)?;
-    let all_new = pairs.as_chunks().0.iter().all(|[key, _]| data.get(key).is_none());
+    let all_new = pairs.as_chunks().0.iter().all(|[key, _]| data.touch(key).is_none());
     if all_new {
         store_pairs(data, pairs)?;
     }
@@ -162,7 +162,7 @@ pub fn msetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let options = SetOptions::parse(args, AllowedOptions::MsetEx)?;
     let expiry = expiry_after(&options, data, "msetex")?;
     let pairs = pairs[2..].as_chunks::<2>().0.iter();
-    let fits = |pair: &[&[u8]; 2]| match data.get(pair[0]) {
+    let fits = |pair: &[&[u8]; 2]| match data.touch(pair[0]) {
         Some(_) => !options.only_new,
         None => !options.only_existing,
     };
@@ -181,7 +181,7 @@ pub fn delex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, .. } = context;
     let refused = |text: &'static str| CommandError::Text(text.into());
     let goes = match arguments[2..] {
-        [] => data.get(arguments[1]).is_some(),
+        [] => data.touch(arguments[1]).is_some(),
         [word, value] => match data.get(arguments[1]) {
             None => false,
             Some(ValueRef::String(string)) => ValueCondition::read(word, &mut std::iter::once(value))

@@ -113,11 +113,10 @@ impl<'a> Query<'a> {
             // Check the owner under the slot's lock. A slot that has just migrated away would look empty.
             let scanned = data.visit_if_shown(position.slot, |keys| {
                 is_here(position.slot).then(|| {
-                    keys.scan(position.inner, count - seen, |key, value, expiry_ms| {
+                    keys.scan(position.inner, count - seen, |found| {
                         seen += 1;
-                        if expiry_ms.is_none_or(|at_ms| at_ms > now_ms) && self.options.wants_key(key, value)
-                        {
-                            page.push(key);
+                        if found.is_live(now_ms) && self.options.wants_key(found) {
+                            page.push(found.key());
                         }
                     })
                 })

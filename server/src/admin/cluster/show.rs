@@ -328,7 +328,8 @@ pub fn keys_in_slot(
     }
     let mut keys: Vec<Box<[u8]>> = Vec::new();
     context.call.data.visit(slot, |keyspace| {
-        keyspace.for_each(|key, _, _| {
+        keyspace.for_each_key(|stored| {
+            let key = stored.key();
             if keys.len() < count {
                 keys.push(key.into());
             }

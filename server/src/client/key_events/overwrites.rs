@@ -3,7 +3,6 @@
 use holdfast_protocol::command_table::CommandId;
 use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::types::ValueRef;
 
 /// A key whose whole value a mutation has replaced.
 pub(super) struct Overwrite {
@@ -46,7 +45,7 @@ fn target<'m>(mutation: &'m Mutation<'_>) -> Option<&'m [u8]> {
 }
 
 fn type_at(keys: &Keyspace, key: &[u8]) -> Option<&'static str> {
-    keys.peek(key, 0).map(ValueRef::type_name)
+    keys.find(key, 0).map(|found| found.value_type().name())
 }
 
 impl Overwrites {

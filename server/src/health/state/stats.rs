@@ -56,6 +56,7 @@ pub fn stats(own: &Fields) -> NodeStats {
         data: Data {
             maxdata: number("maxdata").unwrap_or(0),
             fixed_bytes: number("used_data_fixed").unwrap_or(0),
+            movable_bytes: number("used_data_movable").unwrap_or(0),
             cold_bytes: number("used_data_cold").unwrap_or(0),
             are_cold_writes_failing: text("cold_writes_failing") == "1",
         },

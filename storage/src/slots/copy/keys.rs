@@ -4,11 +4,11 @@ use super::kept::Kept;
 use super::large_value::{Emit, LargeValueCopy};
 use super::members::{end_of_scan, scan_count};
 use crate::keyspace::Keyspace;
+use crate::types::Set;
 use crate::types::deferred_free::free_later;
 use crate::types::entry::Entry;
 use crate::types::key_hash::{hash_of, scan_position_of_key};
 use crate::types::table::{KeyInElement, Keyed, Table};
-use crate::types::{Set, value_format};
 
 /// Values that take more bytes of memory than this are copied in parts.
 pub(super) const LARGE_BYTES: usize = 64 << 10;
@@ -29,14 +29,25 @@ pub(super) struct KeysCopy {
     large: Vec<LargeValueCopy>,
     /// Bytes of memory of the entries in `saved` and of the data that `large` retains.
     values_bytes: usize,
+    /// The cold bytes of the entries in `saved`.
+    saved_cold_bytes: usize,
     kept: Kept,
 }
 
 impl KeysCopy {
     /// A copy that begins now.
     pub(super) fn new() -> Self {
-        let (saved, last_changed, large, values_bytes, kept) = Default::default();
-        Self { next: Some(0), saved, to_skip: Set::table(), last_changed, large, values_bytes, kept }
+        let (saved, last_changed, large, values_bytes, saved_cold_bytes, kept) = Default::default();
+        Self {
+            next: Some(0),
+            saved,
+            to_skip: Set::table(),
+            last_changed,
+            large,
+            values_bytes,
+            saved_cold_bytes,
+            kept,
+        }
     }
 
     /// Copies about `budget` more bytes. Returns `true` when the copy is complete. If a step emits a part of
@@ -45,7 +56,7 @@ impl KeysCopy {
         let mut value = Vec::new();
         let mut emit_small = |entry: &Entry| {
             value.clear();
-            value_format::encode(entry.value(), &mut value);
+            entry.encode(&mut value);
             emit(entry.key(), entry.expires_at_ms(), value[..].into(), false);
         };
         if let Some(mut large) = self.large.pop() {
@@ -69,22 +80,24 @@ impl KeysCopy {
     /// scan would need additional memory for an entry in `to_skip`.
     fn scan(&mut self, keys: &Keyspace, from: u64, budget: usize, emit: &mut impl FnMut(&Entry)) {
         let mut names = Vec::new();
-        let count = scan_count(budget, self.values_bytes, self.saved.len());
+        let count = scan_count(budget, self.values_bytes + self.saved_cold_bytes, self.saved.len());
         let end = end_of_scan(
             self.saved.scan(&KeyInElement, from, count, |entry| names.push(entry.key().to_vec())),
         );
-        let after =
-            keys.scan_entries(from, scan_count(budget, keys.memory_bytes(), keys.len()), |entry| match entry
-                .data_bytes()
-            {
+        let after = keys.scan_entries(
+            from,
+            scan_count(budget, keys.memory_bytes() + keys.cold_bytes(), keys.len()),
+            |entry| match entry.data_bytes() {
                 _ if scan_position_of_key(entry.key()) >= end || self.is_skipped(entry.key()) => {}
                 ..=LARGE_BYTES => emit(entry),
                 _ => self.push_large(LargeValueCopy::of(entry)),
-            });
+            },
+        );
         let end = end.min(end_of_scan(after));
         for key in names.into_iter().filter(|key| scan_position_of_key(key) < end) {
             if let Some(old) = self.saved.remove(&KeyInElement, hash_of(&key), |entry| entry.key() == key) {
                 self.values_bytes -= old.memory_bytes();
+                self.saved_cold_bytes -= old.cold_bytes();
                 emit(&old);
             }
         }
@@ -124,8 +137,8 @@ impl KeysCopy {
         if self.is_ahead(key) && !self.is_skipped(key) {
             match keys.entry_and_size(key) {
                 Some((entry, _)) if entry.data_bytes() <= LARGE_BYTES => {
-                    let old =
-                        Entry::with_value(key, value_format::copy(entry.value()), entry.expires_at_ms(), 0);
+                    let old = entry.copy();
+                    self.saved_cold_bytes += old.cold_bytes();
                     self.values_bytes += old.memory_bytes();
                     self.saved.insert(&KeyInElement, hash_of(key), old);
                 }
@@ -136,6 +149,11 @@ impl KeysCopy {
             }
             self.count_kept();
         }
+        self.is_copying(key)
+    }
+
+    /// Whether the key has a large value that is still being copied.
+    pub(super) fn is_copying(&self, key: &[u8]) -> bool {
         self.large.iter().rev().any(|large| large.is_at(key))
     }
 

@@ -9,10 +9,11 @@ use super::stream::StreamWalk;
 use super::text::TextWalk;
 use crate::keyspace::Keyspace;
 use crate::mutation::{Bin, Mutation};
+use crate::types::cold::Place;
 use crate::types::entry::{Entry, HeaderValue};
 use crate::types::table::Keyed;
 use crate::types::value_format::PartWriter;
-use crate::types::{Hash, Json, Set, SortedSet, ValueRef};
+use crate::types::{Hash, Json, Set, SortedSet, StringRef, ValueRef};
 
 /// A callback that receives the copied data of a keyspace. Its arguments are the key, its expiry, the encoded
 /// value, and whether the value continues a value emitted earlier. A part of a large value is passed as owned
@@ -49,10 +50,23 @@ enum Walk {
         has_changed: bool,
     },
     Extension(ExtensionWalk),
+    /// A value that was cold as a whole. Its place never changes, so the copy does not follow the key.
+    Cold(Place),
 }
 
 impl LargeValueCopy {
     pub(super) fn of(entry: &Entry) -> Self {
+        if let Some(cold) = entry.cold_value() {
+            return Self {
+                key: entry.key().into(),
+                expires_at_ms: entry.expires_at_ms(),
+                location: ValueLocation::Taken(None),
+                has_begun: false,
+                // This writer stays empty.
+                part: PartWriter::like(ValueRef::String(StringRef::Int(0))),
+                walk: Walk::Cold(cold.place.clone()),
+            };
+        }
         let value = entry.value();
         let walk = match value {
             ValueRef::String(text) => Walk::Text(TextWalk::new(text.len())),
@@ -85,6 +99,7 @@ impl LargeValueCopy {
             Walk::Stream(walk) => walk.kept_bytes(),
             Walk::Json { clone, has_changed } => usize::from(*has_changed) * clone.memory_bytes(),
             Walk::Extension(walk) => walk.kept_bytes(),
+            Walk::Cold(_) => 0,
         };
         let ValueLocation::Taken(Some(value)) = &self.location else { return of_walk };
         of_walk + value.memory_bytes()
@@ -96,7 +111,8 @@ impl LargeValueCopy {
     }
 
     pub(super) fn emit_part(&mut self, emit: Emit<'_>) {
-        if let Some(value) = self.part.take() {
+        let value = if let Walk::Cold(place) = &self.walk { Some(place.read()) } else { self.part.take() };
+        if let Some(value) = value {
             emit(&self.key, self.expires_at_ms, value.into(), self.has_begun);
             self.has_begun = true;
         }
@@ -130,6 +146,7 @@ impl LargeValueCopy {
                 true
             }
             Walk::Extension(walk) => walk.step(budget, part),
+            Walk::Cold(_) => true,
         }
     }
 
@@ -155,6 +172,7 @@ impl LargeValueCopy {
                 let ValueRef::Extension(original) = value else { return };
                 walk.count_change(original, mutation);
             }
+            Walk::Cold(_) => {}
         }
     }
 }

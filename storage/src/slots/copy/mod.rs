@@ -50,7 +50,7 @@ use crate::mutation::{Bin, Mutation};
 use crate::mutations_of;
 use crate::types::entry::HeaderValue;
 use crate::types::limits::MAXMEMORY;
-use crate::types::{ValueRef, value_format};
+use crate::types::{Type, value_format};
 pub(crate) use kept::{Kept, kept_bytes};
 use keys::KeysCopy;
 use large_value::ValueLocation;
@@ -165,7 +165,7 @@ impl SlotCopies {
         let Some((entry, bytes)) = keys.entry_and_size(key) else { return };
         // Duplicating a list, a JSON document or a value of an extension type is cheap, because the duplicate
         // shares the original's memory. So no copy is aborted for these types.
-        if !matches!(entry.value(), ValueRef::List(_) | ValueRef::Json(_) | ValueRef::Extension(_)) {
+        if !matches!(entry.value_type(), Type::List | Type::Json | Type::Extension(_)) {
             self.give_way(database, keys, key, bytes);
         }
         let copies = &mut self.of_database(database);
@@ -209,6 +209,11 @@ impl SlotCopies {
     /// Whether a copy is in progress.
     pub(crate) fn are_running(&self) -> bool {
         !self.running.is_empty()
+    }
+
+    /// Whether a copy is in the middle of a large value that is at this key, in any database.
+    pub(crate) fn is_copying(&self, key: &[u8]) -> bool {
+        self.running.iter().any(|running| running.copy.is_copying(key))
     }
 
     /// Ends a copy if it is still in progress.

@@ -4,6 +4,7 @@ use super::keys::LARGE_BYTES;
 use super::*;
 use crate::apply::apply;
 use crate::mutation::{Bin, DeleteReason, Expiry, ListEnd, SmallList};
+use crate::types::ValueRef;
 use crate::types::extension_types::journal;
 use crate::types::stream::{Stream, StreamId};
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::LockedSlots;
 use crate::platform::{clock, heap, memory, threads};
 use crate::slots::copy;
+use crate::types::cold;
 use crate::types::deferred_free::backlog_bytes;
 use crate::types::limits::{FIXED_MARGIN_BYTES, MAXMEMORY};
 
@@ -29,8 +30,10 @@ impl LockedSlots<'_> {
     /// accounted size of the data.
     fn counted_left(&self) -> usize {
         let maxmemory @ 1.. = MAXMEMORY.get() else { return usize::MAX };
-        let used = (self.slots.memory_bytes() + self.slots.unfinished_bytes() + self.slots.index_bytes())
-            as usize
+        let used = (self.slots.memory_bytes()
+            + self.slots.unfinished_bytes()
+            + self.slots.index_bytes()
+            + cold::store().cached_bytes()) as usize
             + copy::kept_bytes();
         maxmemory.saturating_mul(2).saturating_add(SPARE_BYTES).saturating_sub(used).max(UNCHECKED_BYTES)
     }

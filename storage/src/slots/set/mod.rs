@@ -10,6 +10,8 @@ mod time;
 mod room;
 /// Whether memory has space for a result.
 mod margin;
+/// What a command does about cold values before it runs.
+mod cold_values;
 /// Adds mutations to a command's records.
 mod recording;
 /// What a search needs of the slots.
@@ -47,7 +49,7 @@ use super::stripes::Stripe;
 pub use super::uncommitted::Refusal;
 use super::uncommitted::{AddedKeys, Uncommitted};
 use super::watch::Watchers;
-use crate::keyspace::{ExpiredFields, Keyspace};
+use crate::keyspace::{ExpiredFields, KeyRef, Keyspace};
 use crate::log::{AckLevel, Log};
 use crate::platform::locks::MappedMutexGuard;
 use crate::types::ValueRef;
@@ -276,7 +278,17 @@ impl LockedSlots<'_> {
         self.count_lookup(key, self.keyspace(key).peek(key, self.now_ms))
     }
 
-    fn count_lookup<'v>(&self, key: &[u8], value: Option<ValueRef<'v>>) -> Option<ValueRef<'v>> {
+    /// As [`Self::get`], but does not read a cold value.
+    pub fn touch(&self, key: &[u8]) -> Option<KeyRef<'_>> {
+        self.count_lookup(key, self.keyspace(key).touch(key, self.now_ms))
+    }
+
+    /// As [`Self::peek`], but does not read a cold value.
+    pub fn find(&self, key: &[u8]) -> Option<KeyRef<'_>> {
+        self.count_lookup(key, self.keyspace(key).find(key, self.now_ms))
+    }
+
+    fn count_lookup<T>(&self, key: &[u8], value: Option<T>) -> Option<T> {
         let mut lookups = self.lookups.get();
         match value {
             Some(_) => lookups.found += 1,

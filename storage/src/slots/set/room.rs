@@ -5,6 +5,7 @@ use holdfast_ids::SlotId;
 
 use super::{LockedSlots, Refusal};
 use crate::mutation::Mutation;
+use crate::types::cold;
 
 /// After a check of the disk, this many further bytes are accepted without another check.
 const STEP_BYTES: usize = 1 << 20;
@@ -69,6 +70,7 @@ impl LockedSlots<'_> {
             if let Some(position) = self.position(id) {
                 let grown_bytes = self.slots.update_memory(&mut self.held[position].slot);
                 self.scratch.uncommitted.grown_bytes += grown_bytes;
+                cold::add_debt(grown_bytes.max(0) as usize);
             }
         }
     }

@@ -26,6 +26,11 @@ impl<T> Batch<T> {
         self.owners.push(owner);
     }
 
+    /// The total length of the pieces.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Whether the batch should be written before more is added.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes.len() >= FULL_BYTES
@@ -34,7 +39,8 @@ impl<T> Batch<T> {
     /// Writes the pieces, and empties the batch. Returns no places if the write has failed, so the data must
     /// stay where they are.
     pub(crate) fn write(&mut self) -> impl Iterator<Item = (T, Place)> + use<T> {
-        let places = if self.owners.is_empty() { None } else { store().write_divided(&self.bytes, &self.lengths) };
+        let places =
+            if self.owners.is_empty() { None } else { store().write_divided(&self.bytes, &self.lengths) };
         self.bytes.clear();
         self.lengths.clear();
         std::mem::take(&mut self.owners).into_iter().zip(places.unwrap_or_default())

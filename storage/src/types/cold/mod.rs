@@ -1,4 +1,4 @@
-//! Cold data: the parts of values that are in scratch files instead of in memory (decision 0037).
+//! Cold data: the values, and parts of values, that are in scratch files instead of in memory (decisions 0037 and 0038).
 //!
 //! Cold files extend the memory, and are never a source of truth. They have no name, are never synced, and
 //! disappear with the process. A start rebuilds them from the slot snapshots and the log. So they have no
@@ -22,5 +22,5 @@ pub(crate) mod testing;
 pub(crate) use batch::Batch;
 pub use counters::Counters;
 pub(crate) use place::Place;
-pub(crate) use store::{ColdShare, Sizes};
+pub(crate) use store::{ColdShare, Sizes, add_debt, take_debt, without_growth};
 pub use store::{ColdStore, Cooling, store, thread_growth_bytes};

@@ -30,6 +30,8 @@ pub(super) struct ColdFile {
     pub(super) length: AtomicU64,
     /// The total length of the places that have not been dropped.
     pub(super) live_bytes: AtomicU64,
+    /// Whether a place has been dropped, so that the file may contain deleted data.
+    pub(super) has_garbage: AtomicBool,
     /// Whether the remaining places are to be moved to other files, so that this file can be closed.
     pub(super) is_retired: AtomicBool,
     /// The offset of the place that was read last.
@@ -49,6 +51,7 @@ impl ColdFile {
             created_ms: clock::wall_clock_ms(),
             length: AtomicU64::new(0),
             live_bytes: AtomicU64::new(0),
+            has_garbage: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             last_read: AtomicU64::new(0),
         })
@@ -161,8 +164,19 @@ impl Place {
     }
 }
 
+/// A clone keeps the file open, for example while a copy of the slot still needs a deleted value. Its bytes
+/// count as live once more.
+impl Clone for Place {
+    fn clone(&self) -> Self {
+        self.file.live_bytes.fetch_add(u64::from(self.length), Relaxed);
+        self.file.counters.live_bytes.fetch_add(u64::from(self.length), Relaxed);
+        Self { file: self.file.clone(), ..*self }
+    }
+}
+
 impl Drop for Place {
     fn drop(&mut self) {
+        self.file.has_garbage.store(true, Relaxed);
         self.file.live_bytes.fetch_sub(u64::from(self.length), Relaxed);
         self.file.counters.live_bytes.fetch_sub(u64::from(self.length), Relaxed);
     }
@@ -176,7 +190,8 @@ mod tests {
     #[should_panic(expected = "other bytes than were written")]
     fn a_damaged_place_is_not_returned() {
         let directory = tempfile::tempdir().unwrap();
-        let file = Arc::new(ColdFile::create(directory.path(), Box::leak(Box::default())).unwrap());
+        let file =
+            Arc::new(ColdFile::create(directory.path(), Box::leak(Box::new(Counters::new()))).unwrap());
         let place = file.append(b"job", &[3]).unwrap().remove(0);
         assert_eq!(place.read(), b"job");
         file.file().write_all_at(b"r", 0).unwrap();

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, LazyLock, Weak};
+use std::sync::{Arc, Weak};
 
 use super::counters::Counters;
 use super::place::{ColdFile, Place};
@@ -34,7 +34,8 @@ pub enum Cooling {
     /// No more data become cold.
     #[default]
     Off,
-    /// The middle of every large list or stream becomes cold.
+    /// The middle of every large list or stream becomes cold, and so do whole values when memory is short
+    /// ([`ColdStore::set_memory_limit`]).
     On {
         /// `maxdata`, or 0 if it is not known yet.
         maxdata: u64,
@@ -47,7 +48,7 @@ pub enum Cooling {
     Always,
 }
 
-/// Which parts of a list or stream become cold.
+/// Which data become cold.
 #[derive(Clone, Copy)]
 pub(crate) struct Sizes {
     /// The nodes of a smaller list or stream stay in memory.
@@ -56,10 +57,17 @@ pub(crate) struct Sizes {
     pub(crate) end_bytes: usize,
     /// Nothing is written until this many bytes can be written together.
     pub(crate) batch_bytes: usize,
+    /// A smaller value is not worth the memory that a cold value needs.
+    pub(crate) value_bytes_min: usize,
+}
+
+impl Sizes {
+    /// The sizes of [`Cooling::On`].
+    pub(crate) const USUAL: Self =
+        Self { large_bytes_min: 1 << 20, end_bytes: 64 << 10, batch_bytes: 56 << 10, value_bytes_min: 256 };
 }
 
 /// The cold files of a process.
-#[derive(Default)]
 pub struct ColdStore {
     /// Its figures.
     pub counters: Counters,
@@ -69,10 +77,13 @@ pub struct ColdStore {
     needs_pass: AtomicBool,
     /// Nothing is written before this time (monotonic clock, ms).
     paused_until_ms: AtomicU64,
+    /// See [`Self::set_memory_limit`].
+    memory_limit: AtomicU64,
+    /// Whether `cooling` is [`Cooling::Always`].
+    is_always: AtomicBool,
     state: Mutex<State>,
 }
 
-#[derive(Default)]
 struct State {
     cooling: Cooling,
     directory: PathBuf,
@@ -81,15 +92,49 @@ struct State {
 }
 
 /// The cold store of this process. In this crate's tests, each thread has its own.
+#[inline]
 pub fn store() -> &'static ColdStore {
-    static STORE: LazyLock<ColdStore> = LazyLock::new(ColdStore::default);
+    static STORE: ColdStore = ColdStore::new();
     thread_local! {
-        static OF_THREAD: &'static ColdStore = Box::leak(Box::default());
+        static OF_THREAD: &'static ColdStore = Box::leak(Box::new(ColdStore::new()));
     }
     if cfg!(test) { OF_THREAD.with(|store| *store) } else { &STORE }
 }
 
 impl ColdStore {
+    const fn new() -> Self {
+        Self {
+            counters: Counters::new(),
+            is_on: AtomicBool::new(false),
+            needs_pass: AtomicBool::new(false),
+            paused_until_ms: AtomicU64::new(0),
+            memory_limit: AtomicU64::new(u64::MAX),
+            is_always: AtomicBool::new(false),
+            state: Mutex::new(State { cooling: Cooling::Off, directory: PathBuf::new(), files: Vec::new() }),
+        }
+    }
+
+    /// Sets how many bytes of memory the slots may take, with their keys, values and indexes. Whole values
+    /// become cold before this limit is reached.
+    pub fn set_memory_limit(&self, bytes: u64) {
+        self.memory_limit.store(bytes, Relaxed);
+    }
+
+    /// See [`Self::set_memory_limit`].
+    pub(crate) fn memory_limit(&self) -> u64 {
+        self.memory_limit.load(Relaxed)
+    }
+
+    /// Whether the cooling is [`Cooling::Always`]. This takes no lock.
+    pub(crate) fn is_always(&self) -> bool {
+        self.is_always.load(Relaxed)
+    }
+
+    /// Bytes of memory of the copies that are kept of cold values after they were read.
+    pub fn cached_bytes(&self) -> u64 {
+        self.counters.cached_bytes.load(Relaxed)
+    }
+
     /// Makes new cold files use the disk of `directory`.
     pub fn set_directory(&self, directory: &Path) {
         self.state.lock().directory = directory.to_owned();
@@ -99,6 +144,7 @@ impl ColdStore {
     pub fn set_cooling(&self, cooling: Cooling) {
         let mut state = self.state.lock();
         state.cooling = cooling;
+        self.is_always.store(cooling == Cooling::Always, Relaxed);
         if self.is_on.swap(cooling != Cooling::Off, Relaxed) == (cooling == Cooling::Off) {
             self.needs_pass.store(true, Relaxed);
         }
@@ -123,27 +169,29 @@ impl ColdStore {
 
     /// Returns which data are to become cold, or `None` if nothing can be written now.
     pub(crate) fn sizes(&self) -> Option<Sizes> {
-        const USUAL: Sizes = Sizes { large_bytes_min: 1 << 20, end_bytes: 64 << 10, batch_bytes: 56 << 10 };
         if self.is_paused() {
             return None;
         }
         let mut state = self.state.lock();
         match state.cooling {
             Cooling::Off => None,
-            Cooling::On { .. } => Some(USUAL),
+            Cooling::On { .. } => Some(Sizes::USUAL),
             Cooling::Above(bytes) if memory::resident_memory().anonymous_bytes < bytes => {
                 self.pause(MEMORY_CHECK_MS);
                 None
             }
             Cooling::Above(_) => {
                 state.cooling = Cooling::On { maxdata: 0, free_bytes_min: TOOL_FREE_BYTES_MIN };
-                Some(USUAL)
+                Some(Sizes::USUAL)
             }
-            Cooling::Always => Some(Sizes { large_bytes_min: 0, end_bytes: 0, batch_bytes: 1 }),
+            Cooling::Always => {
+                Some(Sizes { large_bytes_min: 0, end_bytes: 0, batch_bytes: 1, value_bytes_min: 0 })
+            }
         }
     }
 
-    fn is_paused(&self) -> bool {
+    /// Whether nothing may be written now, for example because a write has just failed.
+    pub(crate) fn is_paused(&self) -> bool {
         clock::monotonic_ms() < self.paused_until_ms.load(Relaxed)
     }
 
@@ -227,7 +275,7 @@ impl ColdStore {
         self.retire(|file| {
             // An earlier pass may have missed a list that was renamed meanwhile.
             self.needs_pass.fetch_or(file.is_retired.load(Relaxed), Relaxed);
-            file.created_ms < created_ms && file.live_bytes.load(Relaxed) < file.length.load(Relaxed)
+            file.created_ms < created_ms && file.has_garbage.load(Relaxed)
         });
     }
 
@@ -255,6 +303,26 @@ impl ColdStore {
 
 thread_local! {
     static THREAD_GROWTH_BYTES: Cell<i64> = const { Cell::new(0) };
+    static THREAD_DEBT_BYTES: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Records that this thread has brought this many bytes into memory. When memory is short, the thread must
+/// then make as much room again.
+pub(crate) fn add_debt(bytes: usize) {
+    THREAD_DEBT_BYTES.set(THREAD_DEBT_BYTES.get().saturating_add(bytes));
+}
+
+/// Returns the sum of [`add_debt`] and resets it, if it has reached `bytes_min`.
+pub(crate) fn take_debt(bytes_min: usize) -> Option<usize> {
+    (THREAD_DEBT_BYTES.get() >= bytes_min).then(|| THREAD_DEBT_BYTES.take())
+}
+
+/// Runs `work`, which only moves data to cold files, so that it does not count in [`thread_growth_bytes`].
+pub(crate) fn without_growth<R>(work: impl FnOnce() -> R) -> R {
+    let before = THREAD_GROWTH_BYTES.get();
+    let result = work();
+    THREAD_GROWTH_BYTES.set(before);
+    result
 }
 
 /// By how many bytes this thread has made [`ColdStore::data_bytes`] grow so far. The difference between two

@@ -15,7 +15,11 @@ const PLACE_BYTES: usize = size_of::<Place>() + 2 * size_of::<usize>();
 pub(crate) enum Node {
     Warm(WarmNode),
     /// The fields of a [`WarmNode`], with a place instead of its bytes.
-    Cold { count: u32, start: u32, place: Arc<Place> },
+    Cold {
+        count: u32,
+        start: u32,
+        place: Arc<Place>,
+    },
 }
 
 const _: () = assert!(size_of::<Node>() == size_of::<WarmNode>());

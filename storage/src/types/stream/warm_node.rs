@@ -207,8 +207,11 @@ pub(super) fn walk(
         let position = Position { bytes: at..end, expected };
         at = end;
         expected = id.next().unwrap_or(StreamId::MAX);
-        let (count, fields) =
-            if own_fields == 0 { (fields_count, Some(fields_at..start as usize)) } else { (own_fields, None) };
+        let (count, fields) = if own_fields == 0 {
+            (fields_count, Some(fields_at..start as usize))
+        } else {
+            (own_fields, None)
+        };
         Some((position, StreamEntry { id, count, node: node.clone(), fields, items: end - items.len()..end }))
     })
 }

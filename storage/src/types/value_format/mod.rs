@@ -27,7 +27,7 @@
 
 use holdfast_ids::{FormatLevel, NEEDS_NEWER};
 
-use super::entry::STRING_MAX;
+use super::value::STRING_MAX;
 use smallvec::SmallVec;
 
 use super::extension_types::{self, TypeInfo};

@@ -140,7 +140,11 @@ impl Entries {
     }
 
     /// The nodes that can have entries from `from` to `to`.
-    pub(super) fn nodes_of(&self, from: StreamId, to: StreamId) -> impl DoubleEndedIterator<Item = (StreamId, &Node)> {
+    pub(super) fn nodes_of(
+        &self,
+        from: StreamId,
+        to: StreamId,
+    ) -> impl DoubleEndedIterator<Item = (StreamId, &Node)> {
         let first = self.node_of(from).map_or(from, |(base, _)| base);
         let nodes = (from <= to).then(|| self.nodes.range(first..=to));
         nodes.into_iter().flatten().map(|(base, node)| (*base, &**node))

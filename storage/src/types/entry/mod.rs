@@ -8,13 +8,18 @@
 //! word   = when the key was last used, and how often: see `last_use`
 //! ```
 
+/// The entry of a value that is, or may become, cold as a whole.
+mod cooling;
+
 use std::cell::Cell;
 use std::ops::Range;
 
+use super::cold_value::ColdValue;
 use super::heap_block::{HEAP_BLOCK_MAX, HeapBlock, Kind, ShortBlockWord, SmallOrLarge, Word};
 use super::packed::{Integer, Length, take_length};
 use super::relocation::{Progress, Relocation};
 use super::table::Keyed;
+use super::value::STRING_MAX;
 use super::{
     Extension, Hash, Json, List, Set, SortedSet, Stream, StringRef, Value, ValueRef, extension_types,
     long_string,
@@ -52,7 +57,13 @@ pub(crate) enum HeaderValue {
     Extension(Extension),
 }
 
-const _: () = assert!(size_of::<HeaderValue>() == 16 && size_of::<Entry>() == 8);
+/// The header of a key's block.
+enum Header {
+    Warm(HeaderValue),
+    Cold(Box<ColdValue>),
+}
+
+const _: () = assert!(size_of::<Header>() == 16 && size_of::<Entry>() == 8);
 
 impl HeaderValue {
     /// Takes over a value.
@@ -117,7 +128,7 @@ impl HeaderValue {
 }
 
 /// A key with its value, expiry and last use.
-pub(crate) struct Entry(SmallOrLarge<(), HeaderValue, ShortBlockWord, Cell<u32>>);
+pub(crate) struct Entry(SmallOrLarge<(), Header, ShortBlockWord, Cell<u32>>);
 
 impl Keyed for Entry {
     fn key(&self) -> &[u8] {
@@ -229,8 +240,12 @@ impl Entry {
         expires_at_ms: Option<u64>,
         last_use: u32,
     ) -> Self {
+        Self::with_header(key, Header::Warm(value), expires_at_ms, last_use)
+    }
+
+    fn with_header(key: &[u8], header: Header, expires_at_ms: Option<u64>, last_use: u32) -> Self {
         let front = Front::new(key, expires_at_ms, false);
-        Self(SmallOrLarge::large(HeapBlock::new(value, Cell::new(last_use), &[front.bytes(), key])))
+        Self(SmallOrLarge::large(HeapBlock::new(header, Cell::new(last_use), &[front.bytes(), key])))
     }
 
     /// A key that holds this value.
@@ -251,30 +266,31 @@ impl Entry {
     pub(crate) fn renamed(self, key: &[u8]) -> Self {
         let expires_at_ms = self.expires_at_ms();
         let last_use = self.last_use();
-        if let (Kind::Small(_), ValueRef::String(string)) = (self.0.view(), self.value()) {
+        if let Some(string) = self.inline_string() {
             return Self::with_string(key, string, expires_at_ms, last_use);
         }
         match self.0.take() {
-            Kind::Large(block) => Self::with_header_value(key, block.into_header(), expires_at_ms, last_use),
+            Kind::Large(block) => Self::with_header(key, block.into_header(), expires_at_ms, last_use),
             Kind::Small(_) => unreachable!("only strings are in their key's block"),
         }
     }
 
     /// The value, without its key.
     pub(crate) fn into_value(self) -> Value {
-        if let (Kind::Small(_), ValueRef::String(string)) = (self.0.view(), self.value()) {
+        if let Some(string) = self.inline_string() {
             return Value::string(string.bytes(&mut itoa::Buffer::new()));
         }
         match self.0.take() {
             Kind::Large(block) => match block.into_header() {
-                HeaderValue::Text(text) => Value::Bytes(*text),
-                HeaderValue::Hash(hash) => Value::Hash(hash),
-                HeaderValue::List(list) => Value::List(list),
-                HeaderValue::Set(set) => Value::Set(set),
-                HeaderValue::SortedSet(set) => Value::SortedSet(set),
-                HeaderValue::Stream(stream) => Value::Stream(stream),
-                HeaderValue::Json(json) => Value::Json(json),
-                HeaderValue::Extension(value) => Value::Extension(value),
+                Header::Warm(HeaderValue::Text(text)) => Value::Bytes(*text),
+                Header::Warm(HeaderValue::Hash(hash)) => Value::Hash(hash),
+                Header::Warm(HeaderValue::List(list)) => Value::List(list),
+                Header::Warm(HeaderValue::Set(set)) => Value::Set(set),
+                Header::Warm(HeaderValue::SortedSet(set)) => Value::SortedSet(set),
+                Header::Warm(HeaderValue::Stream(stream)) => Value::Stream(stream),
+                Header::Warm(HeaderValue::Json(json)) => Value::Json(json),
+                Header::Warm(HeaderValue::Extension(value)) => Value::Extension(value),
+                Header::Cold(mut cold) => cold.take_value(),
             },
             Kind::Small(_) => unreachable!("only strings are in their key's block"),
         }
@@ -308,8 +324,8 @@ impl Entry {
     pub(crate) fn next_field_expiry_ms(&self) -> Option<u64> {
         match self.0.view() {
             Kind::Large(block) => match block.header() {
-                HeaderValue::Hash(hash) => hash.next_expiry_ms(),
-                HeaderValue::Stream(stream) => stream.idempotency()?.expiries_ms().next(),
+                Header::Warm(HeaderValue::Hash(hash)) => hash.next_expiry_ms(),
+                Header::Warm(HeaderValue::Stream(stream)) => stream.idempotency()?.expiries_ms().next(),
                 _ => None,
             },
             Kind::Small(_) => None,
@@ -356,26 +372,28 @@ impl Entry {
         }
     }
 
-    /// The value.
+    /// The value. A cold value is read, and stays cached; see [`Self::read`] for a single use.
+    #[inline]
     pub(crate) fn value(&self) -> ValueRef<'_> {
         match self.0.view() {
-            Kind::Small(block) => {
-                let bytes = block.bytes();
-                let value = &bytes[Parts::of(bytes).key.end..];
-                ValueRef::String(match bytes[0] & INTEGER {
-                    0 => StringRef::Bytes(value),
-                    _ => StringRef::Int(Integer::value(value)),
-                })
-            }
-            Kind::Large(block) => block.header().as_ref(),
+            Kind::Small(block) => ValueRef::String(string_in(block.bytes())),
+            Kind::Large(block) => match block.header() {
+                Header::Warm(value) => value.as_ref(),
+                Header::Cold(cold) => cold.cached(),
+            },
         }
     }
 
-    /// Whether the value is a string.
+    /// The value, if it is a string in the bytes of the key's block.
+    fn inline_string(&self) -> Option<StringRef<'_>> {
+        if let Kind::Small(block) = self.0.view() { Some(string_in(block.bytes())) } else { None }
+    }
+
+    /// Whether the value is a string in memory.
     pub(crate) fn is_string(&self) -> bool {
         match self.0.view() {
             Kind::Small(_) => true,
-            Kind::Large(block) => matches!(block.header(), HeaderValue::Text(_)),
+            Kind::Large(block) => matches!(block.header(), Header::Warm(HeaderValue::Text(_))),
         }
     }
 
@@ -383,16 +401,21 @@ impl Entry {
     /// `raw`, whatever its length.
     pub(crate) fn encoding(&self) -> &'static str {
         match self.0.view() {
-            Kind::Large(block) if matches!(block.header(), HeaderValue::Text(_)) => "raw",
+            Kind::Large(block) if matches!(block.header(), Header::Warm(HeaderValue::Text(_))) => "raw",
             _ => self.value().encoding(),
         }
     }
 
-    /// Mutable access to the value; `None` for a string in the bytes of the key's block.
+    /// Mutable access to the value; `None` for a string in the bytes of the key's block. A cold value is
+    /// moved back into memory first, so the entry's size may change even if the caller changes nothing.
+    #[inline]
     pub(crate) fn header_value_mut(&mut self) -> Option<&mut HeaderValue> {
         match self.0.view_mut() {
             Kind::Small(_) => None,
-            Kind::Large(block) => Some(block.header_mut()),
+            Kind::Large(block) => Some(match block.header_mut() {
+                Header::Warm(value) => value,
+                cold @ Header::Cold(_) => cold.warm(),
+            }),
         }
     }
 
@@ -429,7 +452,7 @@ impl Entry {
     /// value must be a string, and its new length must not exceed [`STRING_MAX`].
     pub(crate) fn splice_string(&mut self, key: &[u8], offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
-        if let (Kind::Small(_), ValueRef::String(string)) = (self.0.view(), self.value()) {
+        if let Some(string) = self.inline_string() {
             // A string that was changed in place once will probably be changed again. So it moves to a vector
             // of its own, and the key's block keeps its size.
             let text = string.bytes(&mut itoa::Buffer::new()).to_vec();
@@ -456,23 +479,24 @@ impl Entry {
             Kind::Small(block) => relocation.block(block),
             Kind::Large(block) => {
                 match block.header_mut() {
-                    HeaderValue::Text(text) => {
+                    Header::Warm(HeaderValue::Text(text)) => {
                         relocation.vec(text);
                         relocation.boxed(text);
                     }
-                    HeaderValue::Hash(hash) => hash.relocate(relocation)?,
-                    HeaderValue::List(list) => list.relocate(relocation)?,
-                    HeaderValue::Set(set) => set.relocate(relocation)?,
-                    HeaderValue::SortedSet(set) => set.relocate(relocation)?,
-                    HeaderValue::Stream(stream) => stream.relocate(relocation)?,
-                    HeaderValue::Json(json) => json.relocate(relocation)?,
-                    HeaderValue::Extension(value) => {
+                    Header::Warm(HeaderValue::Hash(hash)) => hash.relocate(relocation)?,
+                    Header::Warm(HeaderValue::List(list)) => list.relocate(relocation)?,
+                    Header::Warm(HeaderValue::Set(set)) => set.relocate(relocation)?,
+                    Header::Warm(HeaderValue::SortedSet(set)) => set.relocate(relocation)?,
+                    Header::Warm(HeaderValue::Stream(stream)) => stream.relocate(relocation)?,
+                    Header::Warm(HeaderValue::Json(json)) => json.relocate(relocation)?,
+                    Header::Warm(HeaderValue::Extension(value)) => {
                         relocation.indexes(value.item_count(), |relocation, index| {
                             relocation.admits(value.relocate_item(index));
                             Ok(())
                         })?;
                         value.relocate_boxes();
                     }
+                    Header::Cold(_) => {}
                 }
                 relocation.block(block);
             }
@@ -484,17 +508,26 @@ impl Entry {
     pub(crate) fn memory_bytes(&self) -> usize {
         match self.0.view() {
             Kind::Small(block) => block.memory_bytes(),
-            Kind::Large(block) => block.memory_bytes() + block.header().memory_bytes(),
+            Kind::Large(block) => {
+                block.memory_bytes()
+                    + match block.header() {
+                        Header::Warm(value) => value.memory_bytes(),
+                        // A cached copy is counted by the cold store.
+                        Header::Cold(_) => size_of::<ColdValue>(),
+                    }
+            }
         }
     }
 
     /// Bytes of the value that are in cold files.
     #[inline]
     pub(crate) fn cold_bytes(&self) -> usize {
-        match self.0.view() {
-            Kind::Large(block) if let HeaderValue::List(list) = block.header() => list.cold_bytes(),
-            Kind::Large(block) if let HeaderValue::Stream(stream) = block.header() => stream.cold_bytes(),
-            Kind::Small(_) | Kind::Large(_) => 0,
+        let Kind::Large(block) = self.0.view() else { return 0 };
+        match block.header() {
+            Header::Warm(HeaderValue::List(list)) => list.cold_bytes(),
+            Header::Warm(HeaderValue::Stream(stream)) => stream.cold_bytes(),
+            Header::Warm(_) => 0,
+            Header::Cold(cold) => cold.bytes(),
         }
     }
 
@@ -504,8 +537,16 @@ impl Entry {
     }
 }
 
-/// Longest string: 1 GiB, twice what Redis allows by default.
-pub(crate) const STRING_MAX: usize = 1 << 30;
+/// The string in the bytes of a small block.
+#[inline]
+fn string_in(bytes: &[u8]) -> StringRef<'_> {
+    let value = &bytes[Parts::of(bytes).key.end..];
+    match bytes[0] & INTEGER {
+        0 => StringRef::Bytes(value),
+        _ => StringRef::Int(Integer::value(value)),
+    }
+}
+
 const _: () = assert!(STRING_MAX <= HEAP_BLOCK_MAX);
 
 #[cfg(test)]
