@@ -24,6 +24,7 @@ pub(super) fn cold(node: &Node, text: &mut String) {
         ("cold_failed_writes", counters.failed_writes.load(Relaxed)),
         ("cold_writes_failing", u64::from(counters.is_failing.load(Relaxed))),
         ("cold_reads", counters.reads.load(Relaxed)),
+        ("cold_waits", counters.waits.load(Relaxed)),
         ("cold_read_usec", counters.read_us.load(Relaxed)),
     ];
     text.extend(fields.map(|(name, value)| format!("{name}:{value}\r\n")));

@@ -68,7 +68,7 @@ use holdfast_protocol::resp::{Arguments, Protocol, ReplyWriter};
 use self::scratch::Turn;
 use crate::call::Call;
 use crate::call::dispatch::Handler;
-use crate::client::session::{MonitorLines, ReplyMode, Session};
+use crate::client::session::{DiskWait, MonitorLines, ReplyMode, Session};
 use crate::client::tracking::Caching;
 use crate::node::Node;
 use reply_gate::Output;
@@ -129,8 +129,9 @@ pub fn run_request(
             }
         }
     };
-    // The request is done, so forget its place in the blocking queue and its retry deadline.
+    // The request is done, so forget its earlier attempts.
     session.retry.queue_position = None;
+    session.retry.disk_wait = DiskWait::NotYet;
     if session.retry.deadline_ms.is_some() {
         started_ns = started_ns.saturating_sub(retry::forget(node, session));
     }

@@ -81,6 +81,8 @@ pub(super) enum Stop {
     GiveWay,
     /// Like `TryAgain`, but the request is retried when this future completes.
     Wait(Delay),
+    /// Like `Wait`, for a request whose cold values a reader thread is fetching.
+    Read(Delay),
     /// The request may have run on an earlier master, so the connection is closed without a reply.
     Close,
 }

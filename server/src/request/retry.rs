@@ -8,7 +8,7 @@
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 
 use super::outcome::{Delay, Stop};
-use crate::client::session::Session;
+use crate::client::session::{DiskWait, Session};
 use crate::config::Config;
 use crate::node::Node;
 use crate::platform;
@@ -29,12 +29,19 @@ const TIMEOUT_MS: u64 = 30_000;
 #[cold]
 pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Config) -> CommandResult<Delay> {
     let awaited_index = session.retry.awaited_index.take();
+    if session.retry.disk_wait == DiskWait::Waiting {
+        session.retry.disk_wait = DiskWait::Over;
+    }
     match stop {
         Stop::Refused(error) => Err(error),
         Stop::Close => unreachable!("a request that closes its connection is not retried"),
         Stop::Wait(released) => {
             forget(node, session);
             Ok(released)
+        }
+        Stop::Read(done) => {
+            session.retry.disk_wait = DiskWait::Waiting;
+            Ok(done)
         }
         Stop::TryAgain | Stop::GiveWay => {
             let now_ms = platform::monotonic_ms();

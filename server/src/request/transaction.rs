@@ -168,7 +168,7 @@ fn exec(
     } else {
         exec_queue(node, session, call, &transaction.queue, output, scratch)
     };
-    if matches!(result, Err(Stop::TryAgain | Stop::GiveWay | Stop::Wait(_))) {
+    if matches!(result, Err(Stop::TryAgain | Stop::GiveWay | Stop::Wait(_) | Stop::Read(_))) {
         // Nothing has changed. The whole transaction is retried.
         session.transaction = Some(transaction);
         session.share_transaction_size();

@@ -69,6 +69,19 @@ impl File {
         }
     }
 
+    /// Reads exactly `bytes.len()` bytes at `offset`, if they are all in the kernel's page cache. Returns
+    /// `false` in any other case, also after an error, which [`Self::read_exact_at`] then reports.
+    pub fn try_read_cached(&self, bytes: &mut [u8], offset: u64) -> bool {
+        match &self.backend {
+            Backend::Real(file) => {
+                let (length, buffers) = (bytes.len(), &mut [io::IoSliceMut::new(bytes)]);
+                rustix::io::preadv2(file, buffers, offset, rustix::io::ReadWriteFlags::NOWAIT) == Ok(length)
+            }
+            #[cfg(feature = "simulation")]
+            Backend::Simulated(_) => false,
+        }
+    }
+
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         match &self.backend {
             Backend::Real(file) => file.read_at(bytes, offset),

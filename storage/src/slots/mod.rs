@@ -57,6 +57,8 @@ pub mod prefetch_batch;
 mod defrag;
 /// Keeps the keys and values within the memory limit, by cooling whole values.
 mod cooling;
+/// Reads cold values for a request while no slot is locked.
+mod cold_reads;
 /// Brings cold data into the state that they should have.
 mod cold_pass;
 /// Stats for INFO that have no running total.
@@ -78,6 +80,7 @@ use crate::log::AppendError;
 use crate::types::ValueRef;
 pub use all_slots::Slots;
 pub use cold_pass::ColdPass;
+pub use cold_reads::ColdReads;
 pub use cooling::BackgroundCooling;
 pub use counts::{DatabaseCounts, SlotCounts};
 pub use defrag::DefragPass;

@@ -14,6 +14,7 @@ use crate::mutation::{Mutation, check_known};
 use crate::platform::{clock, threads};
 use crate::slots::ReplayError;
 use crate::slots::prefetch_batch::PrefetchBatch;
+use crate::types::cold;
 
 /// Why records from the master were not accepted.
 #[derive(Debug, thiserror::Error)]
@@ -211,7 +212,7 @@ impl Store {
     }
 
     /// Applies records of the log, which begin at `at`, from `offset` on. Ends early when a slot stays locked
-    /// for longer than `timeout`. Returns the offset that it has reached.
+    /// for longer than `timeout`, or when cold data make the work take that long. Returns the offset that it has reached.
     fn apply(
         &self,
         at: Lsn,
@@ -221,7 +222,11 @@ impl Store {
     ) -> Result<usize, ReplayError> {
         let mut prefetch = PrefetchBatch::default();
         let mut prefetched = 0;
-        while offset < records.len() {
+        // Any record may have to wait for a cold file. That must not delay the next acknowledgement.
+        let began_us = (cold::store().is_on() && self.is_complete()).then(clock::monotonic_us);
+        let is_late =
+            |began_us: u64| Duration::from_micros(clock::monotonic_us().saturating_sub(began_us)) > timeout;
+        while offset < records.len() && !began_us.is_some_and(is_late) {
             if offset >= prefetched {
                 prefetched = offset + prefetch.records(&records[offset..], &self.slots);
             }

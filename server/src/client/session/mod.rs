@@ -208,8 +208,22 @@ pub struct RetryState {
     pub awaited_index: Option<String>,
     /// The next request's wait for long scripts. It is set only while the retry deadline is set.
     pub script_wait: Option<ScriptWait>,
+    /// Whether the next request has waited for its cold values.
+    pub disk_wait: DiskWait,
     /// What MONITOR has shown of the current request.
     pub monitor_lines: MonitorLines,
+}
+
+/// A request's wait for the reader thread that fetches its cold values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum DiskWait {
+    /// The request has not waited for a reader.
+    #[default]
+    NotYet,
+    /// The request's last attempt has ended in this wait.
+    Waiting,
+    /// The request has waited, and has then been stopped for another reason.
+    Over,
 }
 
 /// A request's wait for other clients' long scripts.

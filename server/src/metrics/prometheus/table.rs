@@ -132,6 +132,7 @@ const ROWS: &[(&str, &str, &str)] = &[
     ("cold_failed_writes", "holdfast_cold_failed_writes_total", "Writes to cold files that have failed"),
     ("cold_writes_failing", "holdfast_cold_writes_failing", "Whether writes to cold files are failing now"),
     ("cold_reads", "holdfast_cold_reads_total", "Reads from cold files"),
+    ("cold_waits", "holdfast_cold_waits_total", "Requests that have waited for a reader thread"),
     ("cold_read_usec", "holdfast_cold_read_seconds_total", "Time spent waiting for reads from cold files"),
     ("disk_free_bytes", "holdfast_disk_free_bytes", "Free space on the log's disk"),
     ("checkpoint_needs_bytes", "holdfast_checkpoint_needs_bytes", "Space that the next checkpoint may need"),

@@ -11,6 +11,7 @@ use tokio::io::AsyncReadExt;
 use super::unread::Unread;
 use super::{Connection, SHARED_BYTES, Then, UNAUTHENTICATED_QUERY_BYTES_MAX, disconnected};
 use crate::client::message_queue::must_pause;
+use crate::client::session::DiskWait;
 use crate::client::stream::FromClient;
 use crate::net::worker::Worker;
 use crate::platform;
@@ -42,15 +43,16 @@ impl Connection {
     }
 
     /// Whether the retries of a request should end because the client has just closed its side of the
-    /// connection. The request has been retried since `since_ms`. The retries continue in two cases:
+    /// connection. The request has been retried since `since_ms`. The retries continue in three cases:
     ///
     /// * The client closed its side earlier. It may still be reading replies, and the wait is bounded.
     /// * The client closes its side right after the request, as `nc` does, and the request only waits for a
     ///   script.
+    /// * The request only waits for the disk. It would have run at once if its values had been in memory.
     pub(super) fn does_close_end_retries(&self, since_ms: u64) -> bool {
         let is_early =
             platform::monotonic_ms() - since_ms < HALF_CLOSE_MS && self.session.retry.script_wait.is_some();
-        !self.input_is_over && !is_early
+        !self.input_is_over && !is_early && self.session.retry.disk_wait != DiskWait::Waiting
     }
 
     /// Whether a client that has just closed its side still wants the result of its long search. It does if

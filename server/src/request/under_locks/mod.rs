@@ -6,6 +6,8 @@
 mod run;
 /// Step 1: locks the request's slots.
 mod lock;
+/// A part of step 2: lets a reader thread fetch cold values.
+mod cold_reads;
 /// Step 2: checks that the request may still run.
 mod validate;
 /// Step 3: calls the handler.

@@ -1,7 +1,9 @@
 //! Step 2 of a request: checks, under the locks, that nothing has changed since the request was admitted.
 
 use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::cold;
 
+use super::cold_reads::check_values_in_memory;
 use super::run::Run;
 use crate::client::session::Session;
 use crate::node::Node;
@@ -12,8 +14,8 @@ use crate::request::outcome::Stop;
 use crate::request::routed::KnownRoutes;
 
 impl Run<'_> {
-    /// Checks that no administrator has intervened, that the slots are still this node's, and that the node's
-    /// role is settled.
+    /// Checks that no administrator has intervened, that the slots are still this node's, that the node's
+    /// role is settled, and that the request need not wait for the disk.
     ///
     /// # Errors
     /// A [`Stop`] that makes the request start over.
@@ -28,7 +30,11 @@ impl Run<'_> {
             return Err(Stop::Wait(Box::pin(std::future::ready(()))));
         }
         self.request.needs.routed.check_unmoved(routes)?;
-        check_role(self.node, self.session, data, self.request.needs)
+        check_role(self.node, self.session, data, self.request.needs)?;
+        if cold::store().is_on() {
+            check_values_in_memory(self.node, self.session, self.request, data)?;
+        }
+        Ok(())
     }
 }
 

@@ -23,6 +23,8 @@ pub struct Counters {
     pub reads: AtomicU64,
     /// The total duration of these reads, in µs.
     pub read_us: AtomicU64,
+    /// The number of requests that have waited for a reader thread.
+    pub waits: AtomicU64,
     /// The number of writes that have failed, or were not tried because the disk was nearly full.
     pub failed_writes: AtomicU64,
     /// Whether the newest write has failed, and data may still be waiting to be written.
@@ -41,6 +43,7 @@ impl Counters {
             written_bytes: AtomicU64::new(0),
             reads: AtomicU64::new(0),
             read_us: AtomicU64::new(0),
+            waits: AtomicU64::new(0),
             failed_writes: AtomicU64::new(0),
             is_failing: AtomicBool::new(false),
         }

@@ -139,6 +139,15 @@ impl Place {
         );
     }
 
+    /// As [`Self::read`], but `None` if that might have to wait for the disk.
+    pub(crate) fn try_read(&self) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; self.len()];
+        let is_read =
+            self.file.file().try_read_cached(&mut bytes, self.offset) && crc32fast::hash(&bytes) == self.crc;
+        self.file.counters.reads.fetch_add(is_read.into(), Relaxed);
+        is_read.then_some(bytes)
+    }
+
     /// As [`Self::read`], but each thread keeps the bytes that it has read last. A command often reads one
     /// node of a stream several times, and the next command continues in that node.
     pub(crate) fn read_shared(self: &Arc<Self>) -> Rc<Vec<u8>> {
@@ -171,6 +180,12 @@ impl Clone for Place {
         self.file.live_bytes.fetch_add(u64::from(self.length), Relaxed);
         self.file.counters.live_bytes.fetch_add(u64::from(self.length), Relaxed);
         Self { file: self.file.clone(), ..*self }
+    }
+}
+
+impl PartialEq for Place {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.file, &other.file) && self.offset == other.offset
     }
 }
 
