@@ -34,7 +34,7 @@ fn check_chosen(bench: &mut Bench, kind: &str) {
 }
 
 const SMALL: Size = Size { value_mib: 72, element_bytes: 1000, is_real: false, cold_above_mib: None };
-/// A list that would not fit into the memory margin beside the program and its buffers.
+/// Data that would not fit into the memory margin beside the program and its buffers.
 const COLD: Size = Size { value_mib: 144, cold_above_mib: Some(24), ..SMALL };
 
 #[test]
@@ -56,27 +56,30 @@ fn a_list_larger_than_memory_passes_through_the_tools() {
     });
 }
 
-fn check_cold_list(name: &str, size: Size, is_wanted: fn(&Call) -> bool) {
-    check_kinds(name, &["list"], size, |bench, kind| {
+/// The kinds of data that can be larger than memory.
+const COLD_KINDS: [&str; 4] = ["list", "stream", "tag", "search"];
+
+fn check_cold_data(name: &str, size: Size, is_wanted: fn(&Call, &str) -> bool) {
+    check_kinds(name, &COLD_KINDS, size, |bench, kind| {
         tools::check_tools(bench);
         if !size.is_real {
             tools::check_migration(bench);
         }
-        calls_for(kind).iter().filter(|call| is_wanted(call)).for_each(|call| bench.check(call, false));
+        calls_for(kind).iter().filter(|call| is_wanted(call, kind)).for_each(|call| bench.check(call, false));
     });
 }
 
 #[test]
 #[ignore = "it takes minutes: .ci/stress runs it"]
-fn every_command_and_tool_works_on_a_cold_list() {
-    check_cold_list("every-cold", COLD, |_| true);
+fn every_command_and_tool_works_on_cold_data() {
+    check_cold_data("every-cold", COLD, |_, _| true);
 }
 
 #[test]
 #[ignore = "it takes 20 GB of disk: .ci/stress runs it"]
-fn timed_a_cold_list_of_five_times_a_real_memory_limit_passes_through_the_tools() {
+fn timed_cold_data_of_five_times_a_real_memory_limit_pass_through_the_tools() {
     let size = Size { value_mib: 5 * 256, cold_above_mib: Some(64), is_real: true, ..SMALL };
-    check_cold_list("real-cold", size, |call| call.is_chosen("list") && !call.is_script);
+    check_cold_data("real-cold", size, |call, kind| call.is_chosen(kind) && !call.is_script);
 }
 
 fn check_elements(name: &str, kinds: &[&'static str], with_tools: bool) {

@@ -1,19 +1,14 @@
-//! `maxdata`: the middle of a large list is on disk, and clients notice nothing. `large_keys` tests the
-//! tools.
+//! The middle of a large list is on disk.
 
 use std::os::unix::fs::FileExt;
 
 use holdfast_harness::client::{Client, Reply};
-use holdfast_harness::cluster::Suite;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
-use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
+use super::{MB, SUITE, wait_for_field};
 use crate::BINARY;
 use crate::tool::{assert_has, tool};
-
-const SUITE: Suite = crate::suite("cold_data");
-const MB: u64 = 1_000_000;
 
 fn job(number: u64) -> String {
     format!("{number:010000}")
@@ -32,12 +27,6 @@ fn push(client: &mut Client, numbers: std::ops::Range<u64>) -> Option<String> {
 
 fn pop(client: &mut Client, numbers: std::ops::Range<u64>) {
     numbers.for_each(|number| assert!(client.call(&["RPOP", "jobs"]).text() == job(number), "job {number}"));
-}
-
-fn wait_for_field(client: &mut Client, name: &str, is_reached: impl Fn(u64) -> bool) {
-    wait_for(name, TIMEOUT, || {
-        Some(client.info(name)).filter(|value| !is_reached(*value)).map(|it: u64| it.to_string())
-    });
 }
 
 #[test]
@@ -134,54 +123,6 @@ fn eviction_at_maxdata_removes_no_more_than_it_has_to() {
     client.run_all(&["RENAME jobs old", "EXPIRE old 5000"]);
     assert_eq!(push(&mut client, 0..1200), None);
     assert_eq!([client.say("EXISTS old"), client.say("EXISTS {old}small jobs")], ["0", "2"]);
-}
-
-#[test]
-fn every_list_command_answers_the_same_when_everything_is_cold() {
-    let (warm, directory) = (Node::temporary(BINARY, &[]), tempfile::tempdir().unwrap());
-    let mut cold = Node::new(BINARY, directory.path(), &[]);
-    cold.set_environment("HOLDFAST_TEST_ALWAYS_COLD", "yes");
-    cold.start();
-    let (mut clients, mut rng) = ([warm.client(), cold.client()], fastrand::Rng::with_seed(94));
-    let commands = [
-        "LPUSH K E E E E E E E E",
-        "RPUSH K E E E E E E E E",
-        "RPUSH K E E E E E E E E",
-        "LPOP K 3",
-        "RPOP K",
-        "BRPOP K 0.001",
-        "LMPOP 2 K K RIGHT COUNT 5",
-        "LMOVE K K LEFT RIGHT",
-        "LINDEX K N",
-        "LRANGE K N N",
-        "LSET K N E",
-        "LINSERT K AFTER E E",
-        "LREM K 1 E",
-        "LREM K -2 E",
-        "LPOS K E RANK -2 COUNT 3",
-        "LTRIM K 1 -3",
-        "SORT K ALPHA LIMIT 3 4",
-        "SORT K BY none DESC LIMIT 7 9",
-        "SORT K BY none LIMIT 7 9",
-        "COPY K K REPLACE",
-        "DUMP K",
-        "MEMORY USAGE K",
-        "OBJECT ENCODING K",
-        "DEBUG DIGEST-VALUE K",
-    ];
-    for _ in 0..3000 {
-        let command = rng.choice(commands).unwrap();
-        let word = |word: &str| match word {
-            "K" => rng.choice(["{a}1", "{a}2", "b"]).unwrap().to_owned(),
-            "E" => rng.usize(..30).to_string().repeat([1, 700, 2500][rng.usize(..3)]),
-            "N" => rng.i32(-200..200).to_string(),
-            _ => word.to_owned(),
-        };
-        let request = Vec::from_iter(command.split(' ').map(word));
-        let [expected, reply] = clients.each_mut().map(|client| client.call(&request));
-        assert!(reply == expected, "{:.80}", request.join(" "));
-    }
-    assert!(clients[1].info::<u64>("cold_reads") > 1000);
 }
 
 #[test]
