@@ -1,5 +1,5 @@
-//! Sidekiq builds a backlog of five times the members' real memory limit, and drains it through a proxy while
-//! members are killed, wiped and restarted.
+//! Sidekiq builds a backlog of five times the members' real memory limit, and BullMQ one of five times their
+//! `maxmemory`. Each drains its backlog through a proxy while members are killed, wiped and restarted.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -11,11 +11,10 @@ use holdfast_harness::replica_set::ReplicaSet;
 use super::programs::Application;
 use super::{BINARY, SUITE};
 
-const PROGRAM: &str = "./cold_backlog.rb";
-/// The memory that the manual asks for with a `maxmemory` of 64 MiB.
-const MEMORY_BYTES: usize = 256 << 20;
+const MAXMEMORY_BYTES: usize = 64 << 20;
+/// The memory that the manual asks for with this `maxmemory`.
+const MEMORY_BYTES: usize = 2 * MAXMEMORY_BYTES + (128 << 20);
 const JOB_BYTES: usize = 8000;
-const JOBS: usize = 5 * MEMORY_BYTES / JOB_BYTES;
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug)]
@@ -65,11 +64,18 @@ fn wait_until_well(set: &ReplicaSet) {
 }
 
 /// Forms a replica set with `maxdata`, whose members have real memory limits and rejoin by themselves.
-fn limited_set() -> (Vec<MemoryLimit>, ReplicaSet) {
-    let mut set = ReplicaSet::stopped(SUITE.with_short_timers(), "cold-backlog", 3, &MEMBER_OPTIONS[2..]);
+fn limited_set(name: &str) -> (Vec<MemoryLimit>, ReplicaSet) {
+    let mut set = ReplicaSet::stopped(SUITE.with_short_timers(), name, 3, &MEMBER_OPTIONS[2..]);
     let (seeds, mut limits) = (set.addresses(), Vec::new());
     for node in &mut set.nodes {
-        node.add_options(&["--maxmemory", "64mb", "--maxdata", "2gb", "--cluster-node-timeout", "4000"]);
+        node.add_options(&[
+            "--maxmemory",
+            &MAXMEMORY_BYTES.to_string(),
+            "--maxdata",
+            "2gb",
+            "--cluster-node-timeout",
+            "4000",
+        ]);
         node.add_options(&["--cluster-auto-join", "yes", "--cluster-seeds", &seeds.join(" ")]);
         node.add_options(&["--cluster-secret", "0123456789abcdef0123456789abcdef"]);
         // The members share one disk and its pauses, so that the usual limits would be too short.
@@ -81,35 +87,71 @@ fn limited_set() -> (Vec<MemoryLimit>, ReplicaSet) {
     (limits, set)
 }
 
+/// A job queue under test.
+struct Queue {
+    name: &'static str,
+    application: Application,
+    /// The arguments of the program that sends the jobs, and of the one that runs them.
+    sender: &'static [&'static str],
+    worker: &'static [&'static str],
+    /// The list of the waiting jobs.
+    key: &'static str,
+    backlog_bytes: usize,
+}
+
 #[test]
 #[ignore = "takes minutes, and 15 GB of disk: .ci/stress runs it"]
 fn timed_sidekiq_runs_each_job_of_a_backlog_larger_than_memory_once() {
-    let (mut sidekiq, began) = (Application::in_ruby(), Instant::now());
-    let (_limits, mut set) = limited_set();
+    drain_through_faults(Queue {
+        name: "cold-sidekiq",
+        application: Application::in_ruby(),
+        sender: &["./cold_backlog.rb"],
+        worker: &["-S", "sidekiq", "--require", "./cold_backlog.rb"],
+        key: "queue:default",
+        backlog_bytes: 5 * MEMORY_BYTES,
+    });
+}
+
+#[test]
+#[ignore = "takes minutes, and 5 GB of disk: .ci/stress runs it"]
+fn timed_bullmq_runs_each_job_of_a_backlog_larger_than_maxmemory_once() {
+    drain_through_faults(Queue {
+        name: "cold-bullmq",
+        application: Application::in_javascript(),
+        sender: &["cold_backlog.js"],
+        worker: &["cold_backlog.js", "work"],
+        key: "bull:jobs:wait",
+        backlog_bytes: 5 * MAXMEMORY_BYTES,
+    });
+}
+
+fn drain_through_faults(Queue { name, mut application, sender, worker, key, backlog_bytes }: Queue) {
+    let (jobs, began) = (backlog_bytes / JOB_BYTES, Instant::now());
+    let (_limits, mut set) = limited_set(name);
     let (proxy, allowed) = (Proxy::started(SUITE, &set, 0, &[]), set.directory().join("allowed"));
-    sidekiq.set_variable("PORTS", proxy.address.port());
-    sidekiq.set_variable("SENTINELS", "");
-    sidekiq.set_variable("DATABASE", 0);
-    sidekiq.set_variable("JOBS", JOBS);
-    sidekiq.set_variable("JOB_BYTES", JOB_BYTES);
-    sidekiq.set_variable("ALLOWED", allowed.display());
-    let mut sender = sidekiq.start_steady(&[PROGRAM]);
+    application.set_variable("PORTS", proxy.address.port());
+    application.set_variable("SENTINELS", "");
+    application.set_variable("DATABASE", 0);
+    application.set_variable("JOBS", jobs);
+    application.set_variable("JOB_BYTES", JOB_BYTES);
+    application.set_variable("ALLOWED", allowed.display());
+    let mut sender = application.start_steady(sender);
     set.wait_until("the sender to end", STEP_TIMEOUT, || (!sender.has_ended()).then(String::new));
-    assert_eq!(proxy.client().say("LLEN queue:default"), JOBS.to_string());
-    println!("{JOBS} jobs are queued after {:.0?}", began.elapsed());
+    assert_eq!(proxy.client().say(&format!("LLEN {key}")), jobs.to_string());
+    println!("{jobs} jobs are queued after {:.0?}", began.elapsed());
 
     let wait_for_jobs = |set: &ReplicaSet, goal: usize| {
         set.wait_until(&format!("{goal} jobs to run"), STEP_TIMEOUT, || {
-            let count = sidekiq.ledger().lines().count();
+            let count = application.ledger().lines().count();
             (count < goal).then(|| format!("{count} have run"))
         });
     };
     std::fs::write(&allowed, "0").unwrap();
-    let _worker = sidekiq.start_steady(&["-S", "sidekiq", "--require", PROGRAM]);
+    let _worker = application.start_steady(worker);
     let kills =
         [Fault::KillMaster, Fault::KillMaster, Fault::KillMaster, Fault::KillMaster, Fault::KillReplica];
     let faults = [&[Fault::WipeMaster][..], &kills, &[Fault::RollingRestart], &kills].concat();
-    let jobs_per_fault = JOBS.div_ceil(faults.len());
+    let jobs_per_fault = jobs.div_ceil(faults.len());
     for (index, fault) in faults.into_iter().enumerate() {
         std::fs::write(&allowed, ((index + 1) * jobs_per_fault).to_string()).unwrap();
         // The fault is to happen while the worker pops jobs.
@@ -117,9 +159,9 @@ fn timed_sidekiq_runs_each_job_of_a_backlog_larger_than_memory_once() {
         fault.apply(&mut set);
         println!("{fault:?} is over after {:.0?}", began.elapsed());
     }
-    wait_for_jobs(&set, JOBS);
-    assert_eq!(proxy.client().say("LLEN queue:default"), "0");
-    let ledger = sidekiq.ledger();
-    assert_eq!([ledger.lines().count(), BTreeSet::from_iter(ledger.lines()).len()], [JOBS; 2]);
+    wait_for_jobs(&set, jobs);
+    assert_eq!(proxy.client().say(&format!("LLEN {key}")), "0");
+    let ledger = application.ledger();
+    assert_eq!([ledger.lines().count(), BTreeSet::from_iter(ledger.lines()).len()], [jobs; 2]);
     wait_until_well(&set);
 }
