@@ -114,8 +114,8 @@ directives! {
 
     /// Maximum memory for data, in bytes. 0 means no limit.
     maxmemory: u64 = memory("maxmemory", "0"),
-    /// Maximum size of the data in memory and on disk together, in bytes. If it is set, the middle of each
-    /// list above 1 MB is kept on disk, and does not count towards `maxmemory`. 0 keeps all data in memory.
+    /// Maximum size of the data in memory and on disk together, in bytes. If it is set, large lists and
+    /// streams, and values that do not fit into `maxmemory`, are kept on disk. 0 keeps all data in memory.
     maxdata: u64 = memory("maxdata", "0").note("Only in holdfast."),
     /// Which keys are evicted when `maxmemory` or `maxdata` is exceeded.
     maxmemory_policy: MaxmemoryPolicy =
