@@ -58,7 +58,7 @@ fn the_servers_can_be_measured_as_cluster_nodes() {
 /// takes two seconds until it serves as a cluster node.
 const PARTS: [&[&str]; 9] = [
     &["single", "pipelined", "workers", "always", "always-reads"],
-    &["in-sync", "restart", "checkpoint", "replica"],
+    &["in-sync", "restart", "checkpoint", "replica", "cold"],
     &["growth", "shapes", "applications", "partitioned", "import"],
     &["front"],
     &["replica-set"],

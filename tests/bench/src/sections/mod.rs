@@ -39,6 +39,8 @@ mod replica_set;
 mod eviction;
 /// Keys as large as the memory, and millions of keys.
 mod large;
+/// More data than memory, beside Kvrocks.
+mod cold;
 /// JSON and search.
 mod documents;
 /// Shapes of work that once cost many times as much as on the peers.
@@ -93,6 +95,7 @@ pub const SECTIONS: &[Section] = &[
     Section { name: "replica-set", title: "A replica set", run: replica_set::rows },
     Section { name: "eviction", title: "Eviction", run: eviction::policies },
     Section { name: "large", title: "The day of the backlog", run: large::rows },
+    Section { name: "cold", title: "More data than memory", run: cold::rows },
     Section { name: "documents", title: "JSON and search", run: documents::rows },
     Section { name: "shapes", title: "Shapes of work", run: shapes::table },
     Section { name: "front", title: "Clusters and single nodes", run: front::table },
