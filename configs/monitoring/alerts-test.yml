@@ -231,6 +231,18 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: []
+  - name: memory is full of values that can move to disk
+    interval: 5s
+    input_series:
+      - {series: 'redis_memory_used_bytes{job="holdfast", instance="a"}', values: 95x99}
+      - {series: 'redis_memory_max_bytes{job="holdfast", instance="a"}', values: 100x99}
+      - {series: 'holdfast_data_fixed_bytes{job="holdfast", instance="a"}', values: 20x99}
+      - {series: 'holdfast_data_max_bytes{job="holdfast", instance="a"}', values: 1000x99}
+      - {series: 'holdfast_memory_evicts{job="holdfast", instance="a"}', values: 0x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
   - name: data near maxdata
     interval: 5s
     input_series:

@@ -125,7 +125,8 @@ groups:
           runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastdamagenotrepaired
       - alert: HoldfastMemoryNearlyFull
         expr: |
-          redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9
+          ((holdfast_data_fixed_bytes and holdfast_data_max_bytes > 0) or redis_memory_used_bytes)
+          / (redis_memory_max_bytes > 0) > 0.9
           and holdfast_memory_evicts == 0
         for: 30s
         labels: {severity: warning}

@@ -330,9 +330,15 @@ pub struct Archive {
 }
 
 impl NodeStats {
-    /// How much of `maxmemory` is used; `None` without a limit.
+    /// The memory in use, in bytes. With `maxdata` this leaves out the values that can move to disk, because
+    /// they always fill most of the memory.
+    pub fn needed_memory(&self) -> u64 {
+        if self.data.maxdata > 0 { self.data.fixed_bytes } else { self.used_memory }
+    }
+
+    /// How much of `maxmemory` is [needed](Self::needed_memory); `None` without a limit.
     pub fn memory_percent(&self) -> Option<u64> {
-        (self.used_memory * 100).checked_div(self.maxmemory)
+        (self.needed_memory() * 100).checked_div(self.maxmemory)
     }
 }
 

@@ -194,7 +194,7 @@ fn write_ack(node: &Node, nodes: &[Node]) -> Found {
 fn memory(node: &Node) -> Found {
     let stats = node.stats.as_ref()?;
     let percent = stats.memory_percent()?;
-    let used = human_bytes(stats.used_memory);
+    let used = human_bytes(stats.needed_memory());
     let max = human_bytes(stats.maxmemory);
     let what = match percent {
         _ if stats.evicts_keys || percent < MEMORY_PERCENT_MAX => return None,
@@ -474,6 +474,17 @@ mod tests {
         assert!(data(70, false)[0].starts_with("its data take 80 % of maxdata (80 B of 100 B)"));
         assert_eq!(data(90, false), ["its data have reached maxdata (100 B of 100 B): writes are refused"]);
         assert_eq!(data(90, true), [""; 0], "a cache is always full");
+    }
+
+    #[test]
+    fn with_maxdata_memory_is_full_only_of_what_cannot_move_to_disk() {
+        let problems = |fixed_bytes| {
+            found(|_, stats| {
+                (stats.maxmemory, stats.used_memory) = (100, 95);
+                (stats.data.maxdata, stats.data.fixed_bytes) = (1000, fixed_bytes);
+            })
+        };
+        assert!(problems(20).is_empty() && problems(95)[0].starts_with("memory is 95 % full"));
     }
 
     #[test]
