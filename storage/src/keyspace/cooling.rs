@@ -10,8 +10,8 @@ use crate::types::table::{KeyInElement, Keyed};
 pub(super) const KEYS_PER_STEP: usize = 256;
 /// One step moves about this many bytes at most, unless one value is larger.
 pub(super) const STEP_BYTES: usize = 1 << 20;
-/// A keyspace that is being loaded is not swept before it has grown by this many bytes.
-const SWEEP_BYTES_MIN: usize = 4 << 20;
+/// [`Keyspace::cool_if_grown`] does nothing before the keyspace has grown by this many bytes.
+const SWEEP_BYTES_MIN: usize = 8 << 10;
 
 /// Identifies an entry while its keyspace stays locked, without a copy of its key.
 #[derive(Clone, Copy)]
@@ -90,17 +90,14 @@ impl Keyspace {
         cooled
     }
 
-    /// Cools all values, if the keyspace has grown much since the last time. This is for a slot that the
-    /// node's memory totals do not include, because it is being loaded or belongs to a tool. The growth must
-    /// be in proportion to the size, so that the work for each key stays constant.
-    pub(crate) fn cool_if_grown(&mut self) {
+    /// Cools all values that `is_wanted` selects, if the keyspace has grown by a quarter since the last time.
+    /// The growth must be in proportion to the size, so that the work for each key stays constant.
+    pub(crate) fn cool_if_grown(&mut self, is_wanted: impl Fn(&Entry) -> bool) {
         let swept_bytes = self.extras.as_ref().map_or(0, |extras| extras.swept_bytes);
-        let allowed_bytes = (cold::store().memory_limit() as usize).max(swept_bytes) / 4;
-        if self.memory.saturating_sub(swept_bytes) > allowed_bytes.max(SWEEP_BYTES_MIN)
-            && cold::store().sizes().is_some()
+        if self.memory > swept_bytes + SWEEP_BYTES_MIN.max(swept_bytes / 4) && cold::store().sizes().is_some()
         {
             let mut cursor = 0;
-            while !self.cool_values(&mut cursor, |_| true).is_through {}
+            while !self.cool_values(&mut cursor, &is_wanted).is_through {}
             self.extras.get_or_insert_default().swept_bytes = self.memory;
         }
     }

@@ -504,6 +504,7 @@ impl Slots {
         slot.recount_keys(id, &self.totals);
         let added_bytes = self.update_memory(slot);
         if cold::store().is_on() {
+            cold::forget_uncounted();
             cold::add_debt(added_bytes.max(0) as usize);
             self.pay_debt(Some(id), &mut Some((id, &mut *slot)));
         }

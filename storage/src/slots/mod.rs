@@ -33,6 +33,8 @@ mod migration_phase;
 mod touched;
 /// One slot.
 mod slot;
+/// Cools the values of slots that grow while the totals cannot follow.
+mod uncounted_growth;
 /// Changes of a slot that is outside any `Slots`.
 mod standalone;
 /// Chooses the whole values that become cold.

@@ -19,7 +19,7 @@ use crate::keyspace::{Keyspace, expiry_as_logged};
 use crate::log::{RecordHeader, RecordView};
 use crate::mutation::{Joiner, Mutation, decode_body};
 use crate::platform::sabotage::{self, Switch};
-use crate::types::{ValueRef, cold};
+use crate::types::ValueRef;
 
 /// See [`Slot::remove_in_pieces`].
 const RANKS_PER_PIECE: u64 = 256;
@@ -194,13 +194,6 @@ impl Slot {
         Some((database.id, &mut database.keys, &self.copies))
     }
 
-    /// See [`Keyspace::cool_if_grown`].
-    pub(super) fn cool_if_grown(&mut self) {
-        if cold::store().is_on() && !self.copies.are_running() {
-            self.databases_mut().filter(|it| it.id.is_selectable()).for_each(|it| it.keys.cool_if_grown());
-        }
-    }
-
     pub(super) fn take_system_change(&mut self) -> bool {
         std::mem::take(&mut self.has_system_change)
     }
@@ -368,7 +361,7 @@ impl Slot {
         expires_at_ms: Option<u64>,
         is_more: bool,
     ) -> Result<(), ApplyError> {
-        let expires_at_ms = expires_at_ms.map(expiry_as_logged);
+        let (expires_at_ms, bytes_before) = (expires_at_ms.map(expiry_as_logged), self.bytes_if_cooling());
         self.note_replaced(database == DatabaseId::INDEXES);
         // Reserves memory in the first database that gets a key: nearly always all keys are in one database.
         let expected_keys = std::mem::take(&mut self.expected_keys);
@@ -377,7 +370,7 @@ impl Slot {
             keys.reserve(expected_keys.into());
         }
         keys.load(key, value, expires_at_ms, is_more)?;
-        self.cool_if_grown();
+        self.cool_after_growth(bytes_before);
         Ok(())
     }
 
@@ -611,7 +604,9 @@ impl Slot {
                 if let Mutation::Database { database: next } = mutation {
                     database = next;
                 } else if failed.is_none() && !super::session_notes::is_session_note(database, &mutation) {
+                    let bytes_before = self.bytes_if_cooling();
                     failed = apply(self, database, &mutation).err();
+                    self.cool_after_growth(bytes_before);
                     observer
                         .filter(|_| mutation.is_seen_by_clients(database))
                         .inspect(|it| it.changed(id, &mutation));

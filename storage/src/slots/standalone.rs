@@ -15,7 +15,7 @@ impl Slot {
     /// # Errors
     /// When the record does not follow directly on the slot's newest one, or contradicts the slot's state.
     pub fn replay(&mut self, record: &RecordView<'_>) -> Result<bool, ReplayError> {
-        self.apply_record(record, None).inspect(|_| self.cool_if_grown())
+        self.apply_record(record, None)
     }
 
     /// Applies one mutation of a record to a standalone slot, outside any `Slots`. The slot's sequence is
@@ -28,6 +28,7 @@ impl Slot {
         database: DatabaseId,
         mutation: &Mutation<'_>,
     ) -> Result<(), ApplyError> {
-        self.apply(database, mutation).map(|_| self.cool_if_grown())
+        let bytes_before = self.bytes_if_cooling();
+        self.apply(database, mutation).map(|_| self.cool_after_growth(bytes_before))
     }
 }

@@ -80,7 +80,6 @@ fn one_transaction_can_write_more_than_fits_into_memory_and_its_growth_is_still_
     let mut data = store.lock(&[slot], 1, &mut scratch);
     for number in 0..6000 {
         let (key, value) = (format!("{{tag}}{number}").into_bytes().into(), text(number).into_bytes().into());
-        data.cool_values();
         data.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear }).unwrap();
         data.count_memory([slot].into_iter());
         assert!(used_bytes(&store) < LIMIT);
@@ -110,7 +109,7 @@ fn a_slot_that_is_being_loaded_cools_its_own_values() {
             )
             .unwrap();
         }
-        assert!(slot.memory_bytes() < 6_500_000);
+        assert!(slot.memory_bytes() < 2_500_000);
     }
 }
 

@@ -22,6 +22,7 @@ use crate::slots::observer::KeyEventListener;
 use crate::slots::records::{SlotRecords, Stamp};
 use crate::slots::slot::Slot;
 use crate::slots::writers::WriterNumber;
+use crate::types::cold;
 
 // Every write returns this type, so the type must stay small.
 const _: () = assert!(size_of::<Result<Applied, Refusal>>() <= 24);
@@ -132,7 +133,12 @@ impl LockedSlots<'_> {
         }
         let bytes = mutation.bytes_max();
         self.admits(bytes)?;
-        Ok(self.apply_admitted::<true>(position, mutation, bytes, |keys| apply(keys, mutation)))
+        let applied = self.apply_admitted::<true>(position, mutation, bytes, |keys| apply(keys, mutation));
+        if cold::store().is_on() {
+            // One group of records may load a whole slot, or change more cold values than fit into memory.
+            self.count_memory([id].into_iter());
+        }
+        Ok(applied)
     }
 
     /// Whether data of the format level `needed` must not be logged yet, because the previous version of

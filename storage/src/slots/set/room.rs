@@ -64,7 +64,8 @@ impl LockedSlots<'_> {
         Ok(())
     }
 
-    /// Updates the memory totals for `slots` now, instead of at the commit.
+    /// Updates the memory totals for `slots` now, instead of at the commit. If memory is short, this also
+    /// cools values.
     pub fn count_memory(&mut self, slots: impl Iterator<Item = SlotId>) {
         for id in slots {
             if let Some(position) = self.position(id) {
@@ -72,6 +73,9 @@ impl LockedSlots<'_> {
                 self.scratch.uncommitted.grown_bytes += grown_bytes;
                 cold::add_debt(grown_bytes.max(0) as usize);
             }
+        }
+        if cold::store().is_on() {
+            self.cool_values();
         }
     }
 

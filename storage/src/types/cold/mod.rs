@@ -22,5 +22,7 @@ pub(crate) mod testing;
 pub(crate) use batch::Batch;
 pub use counters::Counters;
 pub(crate) use place::Place;
-pub(crate) use store::{ColdShare, Sizes, add_debt, take_debt, without_growth};
+pub(crate) use store::{
+    ColdShare, Sizes, add_debt, add_uncounted, forget_uncounted, take_debt, without_growth,
+};
 pub use store::{ColdStore, Cooling, store, thread_growth_bytes};

@@ -304,12 +304,25 @@ impl ColdStore {
 thread_local! {
     static THREAD_GROWTH_BYTES: Cell<i64> = const { Cell::new(0) };
     static THREAD_DEBT_BYTES: Cell<usize> = const { Cell::new(0) };
+    static THREAD_UNCOUNTED_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Records that this thread has brought this many bytes into memory. When memory is short, the thread must
 /// then make as much room again.
 pub(crate) fn add_debt(bytes: usize) {
     THREAD_DEBT_BYTES.set(THREAD_DEBT_BYTES.get().saturating_add(bytes));
+}
+
+/// Records that this thread has made a slot grow by `bytes` without updating the node's totals. Returns the
+/// sum since the last [`forget_uncounted`].
+pub(crate) fn add_uncounted(bytes: usize) -> usize {
+    THREAD_UNCOUNTED_BYTES.set(THREAD_UNCOUNTED_BYTES.get().saturating_add(bytes));
+    THREAD_UNCOUNTED_BYTES.get()
+}
+
+/// Records that this thread is updating the node's totals.
+pub(crate) fn forget_uncounted() {
+    THREAD_UNCOUNTED_BYTES.set(0);
 }
 
 /// Returns the sum of [`add_debt`] and resets it, if it has reached `bytes_min`.

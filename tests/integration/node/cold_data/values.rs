@@ -7,10 +7,12 @@ use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::ClusterUnderTest;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use super::{MB, SUITE, for_each_number, wait_for_field};
 use crate::BINARY;
 use crate::slot_migration::migrations::{move_slots, two_masters};
+use crate::standby::support::Service;
 use crate::tool::{assert_has, tool};
 
 const OPTIONS: [&str; 4] = ["--maxmemory", "12mb", "--maxdata", "100mb"];
@@ -166,4 +168,32 @@ fn commands_that_need_no_value_read_nothing_and_others_read_each_value_once() {
         assert!(!matches!(client.call(&Vec::from_iter(words)), Reply::Error(_)), "{command}");
         assert_eq!(client.info::<u64>("cold_reads") - before, expected, "{command}");
     }
+}
+
+#[test]
+fn a_short_transaction_that_changes_many_cold_values_fits_into_a_replica_and_into_a_start() {
+    let mut set = ReplicaSet::formed(SUITE, "warming", &["--maxmemory", "16mb", "--maxdata", "200mb"]);
+    let mut client = set.client(0);
+    // Half of the keys share one slot.
+    let key = "(i % 2 == 0 and '{one}' or '') .. i";
+    for_each_number(&mut client, 250, &format!("redis.call('HSET', {key}, 'data', string.rep(v, 125))"));
+    set.wait_caught_up(0, 1);
+    set.client(1).run_all(&["SAVE", "MEMORY PURGE"]);
+    set.nodes[1].take_peak_kib();
+    let allowed_kib = set.nodes[1].resident_kib() + 55_000;
+    for_each_number(&mut client, 250, &format!("redis.call('HINCRBY', {key}, 'attempts', 1)"));
+    set.assert_equal_digests();
+    assert!(set.nodes[1].take_peak_kib() < allowed_kib);
+    set.kill9(1);
+    set.restart(1);
+    assert!(set.nodes[1].take_peak_kib() < allowed_kib);
+}
+
+#[test]
+fn a_standby_copies_a_slot_of_five_times_maxmemory() {
+    let [source, standby] = [(); 2].map(|()| Node::temporary(BINARY, &OPTIONS));
+    for_each_number(&mut source.client(), KEYS, "redis.call('SET', '{jobs}' .. i, v)");
+    let _service = Service::follow(&source.address().to_string(), &standby.address().to_string(), &[]);
+    wait_for("the copy", TIMEOUT, || Some(standby.say("DBSIZE")).filter(|size| *size != KEYS.to_string()));
+    assert_within_maxmemory(&mut standby.client());
 }
