@@ -45,7 +45,7 @@ pub fn restore(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult 
     let progress_key = format!("{prefix}{:032x}", xxhash_rust::xxh3::xxh3_128(key));
     let transfer = Transfer { key, progress_key: progress_key.as_bytes(), id: number(arguments[2])? };
     let config = node.config.snapshot();
-    let used = node.all_memory_bytes();
+    let used = node.fixed_memory_bytes();
     let evicts = config.maxmemory_policy != MaxmemoryPolicy::Noeviction && !data.is_import_target();
     let replaced = data.keyspace(key).memory_usage(key, 0).unwrap_or(0) as u64;
     let staying = if evicts { 0 } else { used.saturating_sub(replaced) };

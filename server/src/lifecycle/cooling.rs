@@ -25,7 +25,7 @@ fn memory_limit(config: &Config, client_bytes: u64) -> u64 {
     // This also applies during a start, when a stored value of `maxmemory` is not known yet.
     static WITHOUT_MAXMEMORY: LazyLock<u64> = LazyLock::new(|| available_memory_bytes() / 3);
     let limit = if config.maxmemory > 0 { config.maxmemory } else { *WITHOUT_MAXMEMORY };
-    limit.saturating_sub(client_bytes).max(limit / 2)
+    limit.saturating_sub(client_bytes).max(limit / 8)
 }
 
 fn on(config: &Config) -> Cooling {

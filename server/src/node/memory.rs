@@ -20,7 +20,7 @@ impl Node {
 
     fn is_over_maxmemory(&self, config: &Config) -> bool {
         let limit = config.maxmemory;
-        limit > 0 && self.all_memory_bytes() > limit && self.stays_over(limit)
+        limit > 0 && self.all_memory_bytes() > limit && self.stays_over(config)
     }
 
     /// Without `maxdata`, cold data can only be left from an earlier configuration. They then count towards
@@ -57,13 +57,20 @@ impl Node {
     }
 
     #[cold]
-    fn stays_over(&self, limit: u64) -> bool {
+    fn stays_over(&self, config: &Config) -> bool {
         self.memory.clients.recount_largest();
-        // Values that can become cold are no reason to refuse a write, because they soon will. But the
-        // estimate of their size may be old, so it excuses only a little.
-        let is_cooling = cold::store().is_on() && !cold::store().counters.is_failing.load(Ordering::Relaxed);
-        let bytes = self.all_memory_bytes();
-        bytes > limit && (!is_cooling || bytes > limit + limit / 4 || self.fixed_memory_bytes() > limit)
+        let (bytes, limit, counters) = (self.all_memory_bytes(), config.maxmemory, &cold::store().counters);
+        if config.maxdata == 0 || counters.is_failing.load(Ordering::Relaxed) {
+            return bytes > limit;
+        }
+        // Values that can become cold are no reason to refuse a write or to evict a key, because every writer
+        // cools more than it adds. Nor would evicting cold keys make room for the clients' buffers.
+        let evicts = config.maxmemory_policy != MaxmemoryPolicy::Noeviction;
+        let excused_bytes = if evicts { self.memory.clients.bytes() } else { 0 };
+        let fixed_bytes = bytes.saturating_sub(self.movable_bytes());
+        // The estimate of the movable bytes may be old. A writer that finds nothing to cool knows better.
+        let is_exhausted = counters.is_exhausted.load(Ordering::Relaxed);
+        fixed_bytes > limit + excused_bytes || is_exhausted && bytes > limit + limit / 8 + excused_bytes
     }
 
     /// The memory of the clients' buffers in bytes, as last measured.
@@ -80,11 +87,19 @@ impl Node {
     /// The part of [`Self::all_memory_bytes`] that could not be moved to cold files. With `maxdata`, this is
     /// an estimate that may be some seconds old.
     pub fn fixed_memory_bytes(&self) -> u64 {
-        let (all, store) = (self.all_memory_bytes(), cold::store());
-        let of_keys = store.counters.fixed_bytes.load(Ordering::Relaxed);
-        let movable =
-            if store.is_on() { self.store.slots().memory_bytes().saturating_sub(of_keys) } else { 0 };
-        all.saturating_sub(movable)
+        self.all_memory_bytes().saturating_sub(self.movable_bytes())
+    }
+
+    /// The memory of the values that could be moved to cold files, in bytes. This is an estimate that may be
+    /// some seconds old.
+    pub fn movable_bytes(&self) -> u64 {
+        if self.config.snapshot().maxdata == 0 {
+            return 0;
+        }
+        self.store
+            .slots()
+            .memory_bytes()
+            .saturating_sub(cold::store().counters.fixed_bytes.load(Ordering::Relaxed))
     }
 
     /// By how many bytes the data have grown since the previous call, as if no key had been evicted. The

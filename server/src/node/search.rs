@@ -66,7 +66,8 @@ impl Node {
         self.search.indexes.set_room(match self.config.snapshot().maxmemory {
             0 => u64::MAX,
             most => {
-                most.saturating_add(most / 4 + SPARE_BYTES).saturating_sub(self.store.slots().memory_bytes())
+                let of_keys = self.store.slots().memory_bytes().saturating_sub(self.movable_bytes());
+                most.saturating_add(most / 4 + SPARE_BYTES).saturating_sub(of_keys)
             }
         });
     }

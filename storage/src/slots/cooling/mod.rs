@@ -5,6 +5,7 @@
 //! neither clients nor a start, a full copy or a slot migration can load data faster than the disk takes
 //! them.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use holdfast_ids::SlotId;
@@ -85,6 +86,7 @@ impl Slots {
                 None => hand.skip(),
             }
         }
+        cold::store().counters.is_exhausted.store(freed_bytes < debt_bytes && is_short(), Relaxed);
     }
 }
 
@@ -113,6 +115,9 @@ impl BackgroundCooling {
         let (bytes, limit) = (slots.limited_bytes(), cold::store().memory_limit());
         self.is_active = bytes > limit / 32 * if self.is_active { 23 } else { 24 };
         self.rest.take_if(|rest| bytes > rest.until_bytes || clock::monotonic_ms() >= rest.until_ms);
+        if !self.is_active {
+            cold::store().counters.is_exhausted.store(false, Relaxed);
+        }
         if !self.is_active || self.rest.is_some() || !cold::store().is_on() || cold::store().is_paused() {
             return false;
         }
@@ -124,7 +129,9 @@ impl BackgroundCooling {
             // Another thread has moved the hand meanwhile.
             _ if hand.slot != id => {}
             Some(mut slot) => {
-                hand.step(&mut slot, Sparing::RecentlyUsed);
+                if hand.step(&mut slot, Sparing::RecentlyUsed).freed_bytes > 0 {
+                    cold::store().counters.is_exhausted.store(false, Relaxed);
+                }
                 slots.update_memory(&mut slot);
                 // The next step may lock the same slot at once, so a waiting command must get its turn first.
                 MutexGuard::unlock_fair(slot);

@@ -1,7 +1,6 @@
 //! Tests of whole values that become cold.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotSequence};
 

@@ -29,6 +29,8 @@ pub struct Counters {
     pub failed_writes: AtomicU64,
     /// Whether the newest write has failed, and data may still be waiting to be written.
     pub is_failing: AtomicBool,
+    /// Whether the last thread that had to make room in memory has found too little that can become cold.
+    pub is_exhausted: AtomicBool,
 }
 
 impl Counters {
@@ -46,6 +48,7 @@ impl Counters {
             waits: AtomicU64::new(0),
             failed_writes: AtomicU64::new(0),
             is_failing: AtomicBool::new(false),
+            is_exhausted: AtomicBool::new(false),
         }
     }
 }

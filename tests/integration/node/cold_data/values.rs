@@ -197,3 +197,23 @@ fn a_standby_copies_a_slot_of_five_times_maxmemory() {
     wait_for("the copy", TIMEOUT, || Some(standby.say("DBSIZE")).filter(|size| *size != KEYS.to_string()));
     assert_within_maxmemory(&mut standby.client());
 }
+
+#[test]
+fn lowering_maxmemory_cools_values_and_evicts_none() {
+    let node = Node::temporary(
+        BINARY,
+        &["--maxmemory", "200mb", "--maxdata", "200mb", "--maxmemory-policy", "allkeys-lru"],
+    );
+    let mut client = node.client();
+    for_each_number(&mut client, KEYS, SET);
+    client.run_all(&["CONFIG SET maxmemory 12mb", "SET one more"]);
+    wait_for_field(&mut client, "used_data_cold", |bytes| bytes > 50 * MB);
+    assert_eq!(client.info::<u64>("evicted_keys"), 0);
+}
+
+#[test]
+fn values_that_cannot_cool_are_refused_even_within_one_script() {
+    let node = Node::temporary(BINARY, &OPTIONS);
+    let script = "for i = 1, 10000 do redis.call('HSET', 'large', i, string.rep('x', 4000)) end";
+    assert_has(&node.client().call(&["EVAL", script, "0"]).flat(), &["OOM", "maxmemory"]);
+}
