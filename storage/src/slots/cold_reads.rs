@@ -44,6 +44,11 @@ impl ColdReads {
         }
     }
 
+    /// The memory of the values, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Whether nothing is left to read.
     pub fn is_empty(&self) -> bool {
         self.wanted.is_empty()

@@ -12,8 +12,11 @@ use crate::node::Node;
 use crate::platform;
 use crate::request::outcome::Stop;
 
-/// Limits the number of reader threads. This many reads keep an SSD busy.
-static READERS: Semaphore = Semaphore::const_new(32);
+/// The most reader threads that run at once. This many reads keep an SSD busy.
+const READERS_MAX: usize = 32;
+/// A reader takes one permit for each this many bytes, so that all readers together need little memory.
+const BYTES_PER_PERMIT: usize = 512 << 10;
+static READERS: Semaphore = Semaphore::const_new(READERS_MAX);
 /// After this many ms, the request runs and reads its values itself. If the disk hangs, the worker then hangs
 /// too, and the node's watch on its threads makes a master hand over.
 const TIMEOUT_MS: u64 = 2000;
@@ -43,7 +46,8 @@ pub(super) fn check_values_in_memory(
     }
     let node = node.clone();
     let reading = async move {
-        let permit = READERS.acquire().await;
+        let permit =
+            READERS.acquire_many(reads.bytes().div_ceil(BYTES_PER_PERMIT).min(READERS_MAX) as u32).await;
         let read = move || {
             reads.read(node.store.slots());
             drop(permit);
