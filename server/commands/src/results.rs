@@ -10,8 +10,8 @@ use holdfast_storage::mutation::{Bin, DeleteReason, ListEnd, Mutation};
 use holdfast_storage::platform::heap;
 use holdfast_storage::platform::memory::available_memory_bytes;
 use holdfast_storage::slots::{LockedSlots, Refusal};
-use holdfast_storage::types::List;
 use holdfast_storage::types::key_hash::hash_of;
+use holdfast_storage::types::{List, cold};
 
 /// A large result is stored in pieces of this many bytes, with one mutation for each piece.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
@@ -53,6 +53,17 @@ pub fn check_cold_read(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
 #[inline]
 pub fn check_cold_reply(data: &LockedSlots<'_>, reply: &ReplyWriter<'_>, bytes: usize) -> CommandResult {
     if bytes == 0 { Ok(()) } else { check_cold_read(data, reply.position() + bytes) }
+}
+
+/// Checks a result that has just grown from `before` to `after` bytes by values that may have been cold. It is
+/// for commands that cannot know in advance which values they will read.
+///
+/// # Errors
+/// As [`check_cold_read`].
+#[inline]
+pub fn check_cold_growth(data: &LockedSlots<'_>, before: usize, after: usize) -> CommandResult {
+    let is_due = before / STEP_BYTES != after / STEP_BYTES && cold::store().data_bytes() > 0;
+    if is_due { check_cold_read(data, after) } else { Ok(()) }
 }
 
 /// As [`check_cold_reply`], for the elements of `list` with these indexes.

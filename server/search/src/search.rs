@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use foldhash::HashMap;
 use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_commands::results::check_cold_growth;
 use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
@@ -249,9 +250,11 @@ impl<'a> Request<'a> {
         if self.has_contents {
             label(reply, "extra_attributes");
             let excerpts = self.excerpts.of(&self.query, moment, data, memory, document)?;
+            let before = reply.position();
             moment.read(data, document, |value| {
                 self.write_contents(moment, returned, reply, document, value, &excerpts)
             })??;
+            check_cold_growth(data, before, reply.position())?;
         }
         if is_resp3 {
             label(reply, "values");

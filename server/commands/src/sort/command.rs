@@ -10,7 +10,7 @@ use super::order::{Elements, sorted};
 use super::pattern::{Pattern, hold_slots, slots_of};
 use super::query::SortQuery;
 use crate::context::{CommandResult, DataContext, whole};
-use crate::results::{Collection, Gathered, check_cold_read};
+use crate::results::{Collection, Gathered, check_cold_growth, check_cold_read};
 
 /// Maximum number of values that one command may return or store. Many elements times many GET options would
 /// take too long.
@@ -43,8 +43,11 @@ fn run(context: &mut DataContext<'_, '_>, may_store: bool) -> CommandResult {
     let Some(destination) = query.store else {
         reply.array(count);
         return elements.consume(|element| {
-            gets.iter().for_each(|get| reply.bulk_or_null(get.value(data, element).as_deref()));
-            Ok(())
+            gets.iter().try_for_each(|get| {
+                let before = reply.position();
+                reply.bulk_or_null(get.value(data, element).as_deref());
+                check_cold_growth(data, before, reply.position())
+            })
         });
     };
     let mut stored = Gathered::new(Collection::List);

@@ -1,5 +1,7 @@
 //! Sorts the elements for SORT.
 
+use std::borrow::Cow;
+use std::cell::Cell;
 use std::cmp::Ordering;
 
 use holdfast_protocol::command_table::errors::CommandError;
@@ -8,7 +10,7 @@ use holdfast_storage::slots::LockedSlots;
 
 use super::query::SortQuery;
 use crate::context::CommandResult;
-use crate::results::{Collection, Gathered, check_memory};
+use crate::results::{Collection, Gathered, check_cold_growth, check_memory};
 
 /// The number of elements, and the elements.
 pub type Elements<'d> = (usize, Box<dyn Iterator<Item = &'d [u8]> + 'd>);
@@ -26,8 +28,15 @@ pub fn sorted<'d>(
     match (query.alpha, query.by) {
         (true, None) => by_weight(data, elements, query, |_, _| Ok(()), |one, other| one.1.cmp(other.1)),
         (true, Some(pattern)) => {
+            // The weights from cold values are copies.
+            let copied_bytes = Cell::new(0);
             let weight = |index, element| {
-                Ok((pattern.value(data, element), if query.descending { usize::MAX - index } else { index }))
+                let weight = pattern.value(data, element);
+                if let Some(Cow::Owned(copy)) = &weight {
+                    let before = copied_bytes.replace(copied_bytes.get() + copy.len());
+                    check_cold_growth(data, before, copied_bytes.get())?;
+                }
+                Ok((weight, if query.descending { usize::MAX - index } else { index }))
             };
             by_weight(data, elements, query, weight, |one, other| one.0.cmp(&other.0))
         }

@@ -217,3 +217,19 @@ fn values_that_cannot_cool_are_refused_even_within_one_script() {
     let script = "for i = 1, 10000 do redis.call('HSET', 'large', i, string.rep('x', 4000)) end";
     assert_has(&node.client().call(&["EVAL", script, "0"]).flat(), &["OOM", "maxmemory"]);
 }
+
+#[test]
+fn a_search_or_sort_that_would_return_more_than_fits_into_memory_is_refused() {
+    let node = Node::temporary(BINARY, &OPTIONS);
+    let mut client = node.client();
+    client.run_all(&["FT.CREATE index PREFIX 1 job SCHEMA number NUMERIC"]);
+    let add = "redis.call('HSET', 'job' .. i, 'number', i, 'data', string.rep(v, 25)) redis.call('RPUSH', 'ids', i)";
+    for_each_number(&mut client, 600, add);
+    for too_long in [
+        "FT.SEARCH index * LIMIT 0 600 TIMEOUT 0",
+        "SORT ids GET job*->data",
+        "SORT ids BY job*->data ALPHA LIMIT 0 1",
+    ] {
+        assert_has(&client.say(too_long), &["OOM", "in smaller parts"]);
+    }
+}
