@@ -7,6 +7,7 @@ use holdfast_protocol::command_table::errors::CommandResult;
 
 use super::Call;
 use super::dispatch::Handler;
+use holdfast_ids::SlotId;
 
 impl Call<'_> {
     /// Whether the command may need the values of its keys. The others need only what stays in memory of a
@@ -19,7 +20,10 @@ impl Call<'_> {
                 option.eq_ignore_ascii_case(b"GET")
                     || option.get(..2).is_some_and(|it| it.eq_ignore_ascii_case(b"IF"))
             }),
-            Id::Setex | Id::Psetex | Id::Setnx | Id::Mset | Id::Msetnx | Id::Msetex => false,
+            Id::Delex => self.args.len() > 2,
+            // A value that moves to another slot is logged.
+            Id::Rename | Id::Renamenx => SlotId::from_key(self.args[1]) != SlotId::from_key(self.args[2]),
+            Id::Restore | Id::Setex | Id::Psetex | Id::Setnx | Id::Mset | Id::Msetnx | Id::Msetex => false,
             Id::Del | Id::Unlink | Id::Exists | Id::Touch | Id::Type | Id::Move | Id::Watch => false,
             Id::Expire | Id::Pexpire | Id::Expireat | Id::Pexpireat | Id::Persist => false,
             Id::Ttl | Id::Pttl | Id::Expiretime | Id::Pexpiretime | Id::Object | Id::Memory => false,

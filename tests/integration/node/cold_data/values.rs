@@ -154,12 +154,15 @@ fn commands_that_need_no_value_read_nothing_and_others_read_each_value_once() {
     // Each `K` is another key.
     let without_reads = "SET K new, SET K new XX EX 9000, SETNX K new, SETEX K 9000 new, MSET K a K b, MSETNX K a, \
         DEL K, UNLINK K, EXISTS K, TOUCH K, TYPE K, TTL K, EXPIRE K 9000, PEXPIREAT K 1, PERSIST K, MOVE K 1, \
-        WATCH K, OBJECT IDLETIME K, MEMORY USAGE K, KEYS *, SCAN 0 TYPE hash, RANDOMKEY";
+        WATCH K, DELEX K, OBJECT IDLETIME K, MEMORY USAGE K, KEYS *, SCAN 0 TYPE hash, RANDOMKEY";
     let with_reads = [("GET K", 1), ("APPEND K more", 1), ("SET K new GET", 1), ("MGET K K", 2)];
     for_each_number(&mut client, 30, SET);
     client.run_all(&["SAVE", "CONFIG SET maxmemory 1"]);
     wait_for_field(&mut client, "used_data_cold", |bytes| bytes > 30 * 3900);
     client.run_all(&["CONFIG SET maxmemory 0"]);
+    let before = client.info::<u64>("cold_reads");
+    client.run_all(&["RENAME key30 {key30}new"]);
+    assert_eq!(client.info::<u64>("cold_reads"), before);
     let mut keys = (1..).map(|number| format!("key{number}"));
     for (command, expected) in without_reads.split(", ").map(|command| (command, 0)).chain(with_reads) {
         let words =
