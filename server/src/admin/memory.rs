@@ -6,6 +6,7 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::help;
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::platform::heap;
+use holdfast_storage::types::cold;
 
 use super::context::{Next, NodeContext};
 use crate::client::client_memory;
@@ -65,7 +66,7 @@ impl MemoryStats {
         let clients = client_memory::of_all(&node.clients);
         let startup = slots.own_bytes();
         let dataset = slots.memory_bytes();
-        let used = startup + clients + dataset + node.index_bytes();
+        let used = startup + clients + dataset + node.index_bytes() + cold::store().cached_bytes();
         let links = node.cluster.iter().flat_map(|cluster| cluster.links());
         let resident = platform::resident_memory();
         Self {

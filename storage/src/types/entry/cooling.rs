@@ -86,11 +86,13 @@ impl Entry {
 
     /// Replaces the value by the place to which [`Self::encode`] was written.
     pub(crate) fn cool(&mut self, place: Place, cold_type: ColdType) {
+        // A string that has grown may have as much spare capacity again, which it loses here.
+        let bytes_max = if matches!(cold_type, ColdType::String) { place.len() } else { usize::MAX };
         let warm_bytes = self.memory_bytes();
         let cold = Header::Cold(Box::new(ColdValue::new(place, cold_type)));
         *self = Self::with_header(self.key(), cold, self.expires_at_ms(), self.last_use());
-        // So the size of the data stays exactly as it was.
-        let freed_bytes = warm_bytes.saturating_sub(self.memory_bytes());
+        // Otherwise the size of the data stays exactly as it was.
+        let freed_bytes = warm_bytes.saturating_sub(self.memory_bytes()).min(bytes_max);
         self.cold_value_mut().expect("the value has just become cold").set_bytes(freed_bytes);
     }
 }
