@@ -502,10 +502,9 @@ impl Slots {
             indexer::publish(self.indexer(), std::iter::once(&mut *slot), Some(lsn));
         }
         slot.recount_keys(id, &self.totals);
-        let added_bytes = self.update_memory(slot);
+        self.update_memory(slot);
         if cold::store().is_on() {
             cold::forget_uncounted();
-            cold::add_debt(added_bytes.max(0) as usize);
             self.pay_debt(Some(id), &mut Some((id, &mut *slot)));
         }
         let next_ms = slot.next_due_ms();
@@ -525,6 +524,9 @@ impl Slots {
         let added_bytes = slot.recount_bytes();
         if added_bytes != 0 {
             self.memory_bytes.fetch_add(added_bytes, Ordering::Relaxed);
+            if cold::store().is_on() {
+                cold::add_debt(added_bytes.max(0) as usize);
+            }
         }
         added_bytes
     }

@@ -49,6 +49,11 @@ impl Slots {
         self.own_bytes() + self.memory_bytes() + self.index_bytes() + cold::store().cached_bytes()
     }
 
+    /// Whether every thread must make room, and even recently used values become cold.
+    fn is_memory_short(&self) -> bool {
+        self.limited_bytes() > cold::store().memory_limit() / 8 * 7
+    }
+
     /// Frees about twice as much memory as this thread has taken, if memory is short. `own` is a held slot
     /// that the thread works on.
     #[inline(never)]
@@ -60,7 +65,7 @@ impl Slots {
             _ = (0..ALWAYS_STEPS_MAX).any(|_| position.step(slot, 0).is_through);
             self.update_memory(slot);
         }
-        let is_short = || self.limited_bytes() > cold::store().memory_limit() / 8 * 7;
+        let is_short = || self.is_memory_short();
         let Some(debt_bytes) = cold::take_debt(DEBT_BYTES_MIN).filter(|_| is_short()) else { return };
         let (mut keys, mut freed_bytes) = (0, 0);
         // The holder of the hand never waits for a slot, so this cannot deadlock.
@@ -129,7 +134,8 @@ impl BackgroundCooling {
             // Another thread has moved the hand meanwhile.
             _ if hand.slot != id => {}
             Some(mut slot) => {
-                if hand.step(&mut slot, Sparing::RecentlyUsed).freed_bytes > 0 {
+                let sparing = if slots.is_memory_short() { Sparing::Nothing } else { Sparing::RecentlyUsed };
+                if hand.step(&mut slot, sparing).freed_bytes > 0 {
                     cold::store().counters.is_exhausted.store(false, Relaxed);
                 }
                 slots.update_memory(&mut slot);

@@ -131,7 +131,8 @@ fn the_background_work_spares_what_is_in_use_and_rests_when_nothing_can_cool() {
         });
     }
     store.slots().clock_hand.lock().round.spared_s = 500;
-    limit_keys(&store, 2 * LIMIT);
+    // The memory is above the mark for the background work, but not yet short.
+    cold::store().set_memory_limit(store.slots().limited_bytes() / 6 * 7);
     let mut background = BackgroundCooling::default();
     while background.step(store.slots()) {}
     assert!(store.slots().limited_bytes() < cold::store().memory_limit() / 4 * 3);

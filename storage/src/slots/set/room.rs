@@ -71,7 +71,6 @@ impl LockedSlots<'_> {
             if let Some(position) = self.position(id) {
                 let grown_bytes = self.slots.update_memory(&mut self.held[position].slot);
                 self.scratch.uncommitted.grown_bytes += grown_bytes;
-                cold::add_debt(grown_bytes.max(0) as usize);
             }
         }
         if cold::store().is_on() {

@@ -43,7 +43,7 @@ fn keys_of_five_times_maxmemory_outlast_a_start_with_less_memory_and_leave_the_d
     for_each_number(&mut client, KEYS, CHECK);
     assert_within_maxmemory(&mut client);
     // What is in memory could be moved, so it is no reason for a warning.
-    wait_for_field(&mut client, "used_data_fixed", |bytes| (4 * MB..6 * MB).contains(&bytes));
+    wait_for_field(&mut client, "used_data_fixed", |bytes| (5 * MB..7 * MB).contains(&bytes));
 
     let mget = Vec::from_iter(["MGET".to_owned()].into_iter().chain((1..=KEYS).map(|it| format!("key{it}"))));
     assert_has(&client.call(&mget).flat(), &["OOM", "in smaller parts"]);
