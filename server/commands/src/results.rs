@@ -55,8 +55,8 @@ pub fn check_cold_reply(data: &LockedSlots<'_>, reply: &ReplyWriter<'_>, bytes: 
     if bytes == 0 { Ok(()) } else { check_cold_read(data, reply.position() + bytes) }
 }
 
-/// Checks a result that has just grown from `before` to `after` bytes by values that may have been cold. It is
-/// for commands that cannot know in advance which values they will read.
+/// Checks a result that has just grown from `before` to `after` bytes by values that may have been cold. It
+/// is for commands that cannot know in advance which values they will read.
 ///
 /// # Errors
 /// As [`check_cold_read`].

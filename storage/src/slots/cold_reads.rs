@@ -27,8 +27,8 @@ pub struct ColdReads {
 }
 
 impl ColdReads {
-    /// Adds the value of a key in a locked slot, if it is cold and not cached. A small value in the page cache
-    /// is read at once, which is several times cheaper than waking another thread.
+    /// Adds the value of a key in a locked slot, if it is cold and not cached. A small value in the page
+    /// cache is read at once, which is several times cheaper than waking another thread.
     pub fn add(&mut self, database: DatabaseId, found: KeyRef<'_>) {
         let Some(cold) = found.0.cold_value().filter(|cold| !cold.is_cached() && self.bytes < BYTES_MAX)
         else {

@@ -212,7 +212,8 @@ impl Store {
     }
 
     /// Applies records of the log, which begin at `at`, from `offset` on. Ends early when a slot stays locked
-    /// for longer than `timeout`, or when cold data make the work take that long. Returns the offset that it has reached.
+    /// for longer than `timeout`, or when cold data make the work take that long. Returns the offset that it
+    /// has reached.
     fn apply(
         &self,
         at: Lsn,

@@ -21,8 +21,8 @@ static READERS: Semaphore = Semaphore::const_new(READERS_MAX);
 /// too, and the node's watch on its threads makes a master hand over.
 const TIMEOUT_MS: u64 = 2000;
 
-/// Checks that the values of the request's keys are in memory. A request waits for the disk only once, because
-/// its values may have left memory again by the time of its next attempt.
+/// Checks that the values of the request's keys are in memory. A request waits for the disk only once,
+/// because its values may have left memory again by the time of its next attempt.
 ///
 /// # Errors
 /// [`Stop::Read`] if a reader thread has to fetch some values first.

@@ -22,7 +22,8 @@ impl LockedSlots<'_> {
         slots.pay_debt(newest, self);
     }
 
-    /// The key in `database`, if it exists, and its slot is held and has cold data there. This does not count as a lookup.
+    /// The key in `database`, if it exists, and its slot is held and has cold data there. This does not count
+    /// as a lookup.
     pub fn find_among_cold(&self, database: DatabaseId, key: &[u8]) -> Option<KeyRef<'_>> {
         let keys = self.held[self.position(SlotId::from_key(key))?].slot.keyspace(database);
         if keys.cold_bytes() == 0 { None } else { keys.find(key, self.now_ms) }

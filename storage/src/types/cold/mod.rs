@@ -1,4 +1,5 @@
-//! Cold data: the values, and parts of values, that are in scratch files instead of in memory (decisions 0037 and 0038).
+//! Cold data: the values, and parts of values, that are in scratch files instead of in memory (decisions 0037
+//! and 0038).
 //!
 //! Cold files extend the memory, and are never a source of truth. They have no name, are never synced, and
 //! disappear with the process. A start rebuilds them from the slot snapshots and the log. So they have no

@@ -5,7 +5,6 @@
 //! and then becomes cold. So readers that keep up with the stream need no disk, and a node from which several
 //! entries are deleted in turn is written only once.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::{Entries, memory_of};
@@ -17,18 +16,6 @@ use crate::types::stream::node::Node;
 const STEP_BYTES: usize = 1 << 20;
 /// A node with more memory than this is written by itself, so that it need not be copied.
 const BATCHED_BYTES_MAX: usize = 64 << 10;
-
-/// What a stream needs once it may have cold nodes.
-#[derive(Clone, Default)]
-pub(super) struct ColdNodes {
-    /// The total size of the cold nodes, in bytes.
-    bytes: usize,
-    /// The nodes that are to become cold, oldest first, each with its memory in bytes. They may have been
-    /// removed meanwhile.
-    waiting: VecDeque<(StreamId, usize)>,
-    /// The sum of the sizes in `waiting`.
-    waiting_bytes: usize,
-}
 
 impl Entries {
     /// Bytes of the entries that are in cold files.
@@ -45,8 +32,8 @@ impl Entries {
         }
     }
 
-    /// About how many bytes the cold entries among the first `count` entries of `nodes` take in a reply. Reads
-    /// nothing.
+    /// About how many bytes the cold entries among the first `count` entries of `nodes` take in a reply.
+    /// Reads nothing.
     pub(in crate::types::stream) fn cold_reply_bytes<'n, I: Iterator<Item = (StreamId, &'n Node)>>(
         &self,
         nodes: impl FnOnce() -> I,

@@ -8,7 +8,7 @@
 /// Moves nodes between memory and cold files.
 mod cooling;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::fill::Fill;
@@ -35,7 +35,19 @@ pub(crate) struct Entries {
     memory: usize,
     fill: Fill,
     /// `None` until the stream is large enough to have cold nodes.
-    cold: Option<Box<cooling::ColdNodes>>,
+    cold: Option<Box<ColdNodes>>,
+}
+
+/// What a stream needs once it may have cold nodes.
+#[derive(Clone, Default)]
+struct ColdNodes {
+    /// The total size of the cold nodes, in bytes.
+    bytes: usize,
+    /// The nodes that are to become cold, oldest first, each with its memory in bytes. They may have been
+    /// removed meanwhile.
+    waiting: VecDeque<(StreamId, usize)>,
+    /// The sum of the sizes in `waiting`.
+    waiting_bytes: usize,
 }
 
 fn memory_of(node: &Node) -> usize {

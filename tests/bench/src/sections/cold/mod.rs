@@ -141,8 +141,8 @@ fn queue(
     Ok(())
 }
 
-/// Fills keys to five times `maxmemory`, overwrites random ones twice as often, restarts the server, and reads
-/// random keys.
+/// Fills keys to five times `maxmemory`, overwrites random ones twice as often, restarts the server, and
+/// reads random keys.
 fn keys(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
     let count = context.count(5 * MAXMEMORY_BYTES / VALUE_BYTES as u64);
     let work = &format!("{count} keys");
