@@ -55,6 +55,7 @@ impl Keyspace {
     /// advances the cursor. The values are written in the order of a scan, in which snapshots read them, too.
     pub(crate) fn cool_values(&mut self, cursor: &mut u64, is_wanted: impl Fn(&Entry) -> bool) -> Cooled {
         let sizes = cold::store().sizes();
+        let is_wanted = |entry: &Entry| is_wanted(entry) && !entry.is_in_heavy_use();
         let (mut cooled, mut cached, mut batch) = (Cooled::default(), Vec::new(), Batch::new());
         let mut has_more = false;
         let next = self.keys.scan(&KeyInElement, *cursor, KEYS_PER_STEP, |entry| {

@@ -126,6 +126,11 @@ impl ColdValue {
         }
     }
 
+    /// Identifies the cached copy among the cold store's recent reads.
+    pub(crate) fn read_id(&self) -> u64 {
+        std::ptr::from_ref(self).addr() as u64
+    }
+
     pub(crate) fn is_cached(&self) -> bool {
         self.cached.get().is_some()
     }
@@ -141,6 +146,7 @@ impl ColdValue {
         let value: &Value = self.cached.get_or_init(|| {
             cold::store().counters.cached_bytes.fetch_add(self.bytes.into(), Relaxed);
             cold::add_debt(self.bytes());
+            cold::store().recent_reads.note(self.read_id(), self.bytes());
             Box::new(read())
         });
         value.as_ref()

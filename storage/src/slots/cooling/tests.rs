@@ -166,6 +166,23 @@ fn a_pass_measures_what_cannot_cool_empties_sparse_files_and_warms_all_values_ag
 }
 
 #[test]
+fn a_large_value_in_use_is_not_read_again_and_again_even_if_memory_stays_short() {
+    let (store, _directories) = limited();
+    cold::store().set_memory_limit(1);
+    let (slot, mut scratch) = (SlotId::from_key(b"queue"), Scratch::default());
+    for number in 0..900 {
+        let mut data = store.lock(&[slot], 1, &mut scratch);
+        let values = SmallList::one(text(number).into_bytes().into());
+        data.touch(b"queue");
+        data.mutate(&Mutation::ListPush { key: b"queue".into(), end: ListEnd::Left, values }).unwrap();
+        data.commit().unwrap();
+    }
+    set(&store, "key0", &text(0).repeat(100));
+    (0..100).for_each(|_| _ = has_text(&store, "key", 0));
+    assert!(cold::store().counters.reads.load(Relaxed) < 20);
+}
+
+#[test]
 fn values_stay_in_memory_while_the_disk_is_full() {
     let (store, directories) = limited();
     faults::fail(directories[0].path(), faults::Operation::Write, libc::ENOSPC);

@@ -12,6 +12,8 @@
 mod counters;
 /// A cold file, and a place in it.
 mod place;
+/// Remembers the last few large values that were read.
+mod recent_reads;
 /// Decides whether data become cold, and appends them to the files.
 mod store;
 /// Writes many short pieces of data at once.

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 
 use super::counters::Counters;
 use super::place::{ColdFile, Place};
+use super::recent_reads::RecentReads;
 use crate::platform::locks::Mutex;
 use crate::platform::{clock, files, memory};
 
@@ -71,6 +72,7 @@ impl Sizes {
 pub struct ColdStore {
     /// Its figures.
     pub counters: Counters,
+    pub(crate) recent_reads: RecentReads,
     /// Whether `cooling` is not [`Cooling::Off`]. Without `maxdata`, commands read only this flag.
     is_on: AtomicBool,
     /// Whether some data may be in memory although they should be cold, or the other way round.
@@ -105,6 +107,7 @@ impl ColdStore {
     const fn new() -> Self {
         Self {
             counters: Counters::new(),
+            recent_reads: RecentReads::new(),
             is_on: AtomicBool::new(false),
             needs_pass: AtomicBool::new(false),
             paused_until_ms: AtomicU64::new(0),

@@ -2,25 +2,37 @@
 //! account for every change of the entry's size.
 
 use super::{Entry, Header, HeaderValue};
-use crate::types::cold::{Place, Sizes};
+use crate::types::cold::{self, Place, Sizes};
 use crate::types::cold_value::{ColdType, ColdValue, ReadValue};
 use crate::types::heap_block::Kind;
+use crate::types::key_hash::hash_of;
 use crate::types::table::Keyed;
-use crate::types::{Type, ValueRef, value_format};
-
-impl Header {
-    /// Moves the value into memory if it is cold.
-    #[cold]
-    pub(super) fn warm(&mut self) -> &mut HeaderValue {
-        if let Self::Cold(cold) = self {
-            *self = Self::Warm(HeaderValue::of(cold.take_value()));
-        }
-        let Self::Warm(value) = self else { unreachable!("the value has been warmed") };
-        value
-    }
-}
+use crate::types::{Type, ValueRef, last_use, value_format};
 
 impl Entry {
+    /// Moves the value into memory if it is cold.
+    #[cold]
+    pub(super) fn warm(&mut self) {
+        let key_hash = hash_of(self.key());
+        if let Kind::Large(block) = self.0.view_mut()
+            && let Header::Cold(cold) = block.header_mut()
+        {
+            cold::store().recent_reads.note(key_hash, cold.bytes());
+            *block.header_mut() = Header::Warm(HeaderValue::of(cold.take_value()));
+        }
+    }
+
+    /// Whether the value is large, has recently been read from its cold file, and is still being used.
+    /// Cooling it would probably cause the next read at once.
+    pub(crate) fn is_in_heavy_use(&self) -> bool {
+        const IDLE_S_MAX: u32 = 1;
+        let store = cold::store();
+        let id = || self.cold_value().map_or_else(|| hash_of(self.key()), ColdValue::read_id);
+        store.recent_reads.contains(id, self.data_bytes(), store.memory_limit())
+            && last_use::idle_seconds(self.last_use()) <= IDLE_S_MAX
+            && !store.is_always()
+    }
+
     /// The value, if it is cold as a whole.
     #[inline]
     pub(crate) fn cold_value(&self) -> Option<&ColdValue> {

@@ -410,13 +410,12 @@ impl Entry {
     /// moved back into memory first, so the entry's size may change even if the caller changes nothing.
     #[inline]
     pub(crate) fn header_value_mut(&mut self) -> Option<&mut HeaderValue> {
-        match self.0.view_mut() {
-            Kind::Small(_) => None,
-            Kind::Large(block) => Some(match block.header_mut() {
-                Header::Warm(value) => value,
-                cold @ Header::Cold(_) => cold.warm(),
-            }),
+        if self.cold_value().is_some() {
+            self.warm();
         }
+        let Kind::Large(block) = self.0.view_mut() else { return None };
+        let Header::Warm(value) = block.header_mut() else { unreachable!("the value has been warmed") };
+        Some(value)
     }
 
     /// Replaces the value, whatever its type, by this string, and sets the expiry. Uses the block's
