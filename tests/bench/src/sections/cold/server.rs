@@ -95,8 +95,8 @@ impl ColdServer {
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir"])
             .arg(&directory);
         if subject == Subject::Cold {
-            // The slots themselves take 3 MB, at any scale.
-            let maxmemory = context.count(MAXMEMORY_BYTES) + (4 << 20);
+            // The slots themselves take some megabytes, at any scale.
+            let maxmemory = context.count(MAXMEMORY_BYTES).max(8 << 20);
             command.args(["--maxmemory", &maxmemory.to_string(), "--maxdata", &(16 * maxmemory).to_string()]);
         }
         let log = File::create(directory.join("output"))?;
