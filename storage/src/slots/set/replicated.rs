@@ -11,9 +11,12 @@ use crate::log::format::view_checked_record;
 use crate::log::long_group::LongGroup;
 use crate::log::{MORE_FOLLOWS, RECORD_HEADER_SIZE, RecordKind, RecordView};
 use crate::platform::sabotage::{self, Switch};
+use crate::slots::cooling::HeldByThread;
 use crate::slots::moved_values::{MARKED_BYTES_MIN, Mark, MovedValues};
+use crate::slots::slot::Slot;
 use crate::slots::stripes::Stripe;
 use crate::slots::{ReplayError, Slots, indexer};
+use crate::types::cold;
 
 /// The records of the first group in `bytes`, which begin at `lsn`.
 fn group_at(bytes: &[u8], lsn: Lsn) -> impl Iterator<Item = RecordView<'_>> {
@@ -57,7 +60,9 @@ impl Slots {
             if held.len() == 1 || longest < MARKED_BYTES_MIN / 2 {
                 return mutations.try_for_each(|record| {
                     let position = position_of(held, &record);
-                    held[position].slot.apply_record(&record, self.observer()).map(drop)
+                    held[position].slot.apply_record(&record, self.observer())?;
+                    self.cool_within_group(held, position);
+                    Ok(())
                 });
             }
             let marked = mutations.map(|record| (record.header.slot, Mark::arrival_in(record.body), record));
@@ -152,7 +157,28 @@ impl Slots {
         // Update the memory total after each record, so that a running checkpoint notices when a long group
         // makes the data grow.
         self.update_memory(slot);
+        self.cool_within_group(held, position);
         Ok(())
+    }
+
+    /// Makes room for what a record has added to the slot at `position`, if memory is short. A group may
+    /// change more cold values than fit into memory, and only this thread can cool the slots that it holds.
+    #[inline]
+    fn cool_within_group(&self, held: &mut HeldSlots<'_>, position: usize) {
+        if cold::store().is_on() {
+            self.update_memory(&mut held[position].slot);
+            self.pay_debt(None, &mut SortedSlots(held));
+        }
+    }
+}
+
+/// The held slots of a group, which are in ascending order.
+struct SortedSlots<'h, 's>(&'h mut HeldSlots<'s>);
+
+impl HeldByThread for SortedSlots<'_, '_> {
+    fn held_slot(&mut self, id: SlotId) -> Option<&mut Slot> {
+        let position = self.0.search(id)?;
+        Some(&mut self.0[position].slot)
     }
 }
 
